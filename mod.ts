@@ -56,7 +56,7 @@ export type { LiveMount, StatfsMore, Waiter, WaitFailure } from "./fs/live/mount
 export { type MountedVolume, openMountedVolume } from "./fs/live/mounted_volume.ts";
 export { stageCopy } from "./fs/live/stage_copy.ts";
 export * from "./fs/live/volume.ts";
-export * from "./cli/archive/library.ts";
+export * from "./archive/host/client/library.ts";
 
 /**
  * Opens a volume for reading. The devices may be in use: the reader sees the state that was last

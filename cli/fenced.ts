@@ -5,11 +5,11 @@
 
 import { EINVAL, ENOENT } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
+import { runtimeDir, stateDir } from "../fs/sys/host_dirs.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
 import { daemonLog } from "./daemon/log.ts";
 import { logsToJournal } from "./terminal/journal.ts";
 import { scanRequests } from "./fenced/scan.ts";
-import { runtimeDir, stateDir } from "./mount/paths.ts";
 import { MODULE_ROOT } from "../fs/live/module_mounts.ts";
 import { liveRecords } from "../fs/live/mount_records.ts";
 import { parseNumber } from "./terminal/parse.ts";

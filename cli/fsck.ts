@@ -23,6 +23,7 @@ import {
 import type { Device } from "../fs/io/device.ts";
 import { EINVAL } from "../format/errno.ts";
 import { DeviceError, FsError } from "../fs/io/errors.ts";
+import { runtimeDir } from "../fs/sys/host_dirs.ts";
 import { type QuorumSlotSetting, slotConflict } from "../fs/volume/mkfs.ts";
 import { SystemClock, SystemRandom } from "../fs/sys/clock.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
@@ -37,7 +38,6 @@ import { REPAIRED } from "./fsck/interrupt_state.ts";
 import { Interrupt } from "./fsck/interrupt.ts";
 import { liveRecords, recordAt } from "../fs/live/mount_records.ts";
 import { controlDir, serverState } from "./mount/control_tree.ts";
-import { runtimeDir } from "./mount/paths.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
 import { formatSize } from "./terminal/sizes.ts";

@@ -5,7 +5,7 @@ import { printable } from "../format/text.ts";
 import type { LiveFile } from "../fs/live/file.ts";
 import { mountTable } from "../fs/sys/mount_table.ts";
 import { exists, realPath } from "../fs/sys/paths.ts";
-import { stampOfOpen } from "./archive/open_stamp.ts";
+import { stampOfOpen } from "../archive/host/client/open_stamp.ts";
 import { tryPrintError } from "./terminal/output.ts";
 import { O_RDWR } from "../fs/sys/libc.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";

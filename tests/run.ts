@@ -25,9 +25,9 @@ const COMPUTING = ["archive/sim/", "sim/", "crash/", "fuzz/", "fs/"];
 /** What `--quick` runs: each layer once, without mounts, servers or campaigns. */
 const QUICK = [
   ...["house/", "format/", "fs/fuse/", "fs/ioctl/", "fs/ops/", "net/quorum/", "net/server/"],
-  ...["copy/", "index/", "nodes/", "pack/", "policy/", "restore/", "state/"].map((f) =>
-    `archive/${f}`
-  ),
+  ...["index/", "pack/", "state/"].map((f) => `archive/stored/${f}`),
+  ...["copy/", "nodes/", "restore/"].map((f) => `archive/transfer/${f}`),
+  "archive/base/policy/",
 ];
 
 const isIn = (folders: string[], file: string) =>

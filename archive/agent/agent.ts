@@ -5,23 +5,24 @@
  * Every agent stages for its node and takes jobs. One at a time is also the keeper, and does the rest.
  */
 
-import { type Identity, LOOK_MS, Member } from "../nodes/member.ts";
-import { Mover } from "../copy/mover.ts";
-import { Relay } from "../nodes/relay.ts";
-import { followPoints } from "../points/indexing.ts";
-import type { Archive } from "../state/home.ts";
-import { DeposedError, type Term } from "../state/term.ts";
+import { type Agent, agentOf } from "../transfer/agent.ts";
+import { type Identity, LOOK_MS, Member } from "../transfer/nodes/member.ts";
+import { Mover } from "../transfer/copy/mover.ts";
+import { Relay } from "../transfer/nodes/relay.ts";
+import { followPoints } from "../stored/points/indexing.ts";
+import type { Archive } from "../stored/state/home.ts";
+import { DeposedError, type Term } from "../stored/state/term.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
-import { catchUp, copyPass, copyQueued } from "../copy/copy_pass.ts";
-import { type Agent, agentOf, tendTapes } from "../copies/destinations.ts";
-import { releasePass } from "../space/release.ts";
-import { RequestService, STEP_MS } from "../requests/service.ts";
-import { StageQueue } from "../stage/queue.ts";
-import { Stager } from "../stage/stager.ts";
+import { catchUp, copyPass, copyQueued } from "../transfer/copy/copy_pass.ts";
+import { tendTapes } from "../stored/copies/destinations.ts";
+import { releasePass } from "../transfer/space/release.ts";
+import { RequestService, STEP_MS } from "../service/requests/service.ts";
+import { StageQueue } from "../transfer/stage/queue.ts";
+import { Stager } from "../transfer/stage/stager.ts";
 import { inBackground } from "./background.ts";
 import { judging } from "./judging.ts";
-import type { ArchiveVerdict } from "./verdict.ts";
-import { FailureLog } from "../nodes/failure_log.ts";
+import type { ArchiveVerdict } from "../service/status/verdict.ts";
+import { FailureLog } from "../transfer/nodes/failure_log.ts";
 import { Reporter, SERVING_STEP } from "./reporter.ts";
 import { keep } from "./keeper.ts";
 import {
@@ -41,8 +42,8 @@ import {
   watchPoints,
 } from "./steps.ts";
 import { type Job, Jobs } from "./jobs.ts";
-import { applyChangedRules } from "../copy/changed_rules.ts";
-import { storeConfiguration } from "../state/configurations.ts";
+import { applyChangedRules } from "../transfer/copy/changed_rules.ts";
+import { storeConfiguration } from "../stored/state/configurations.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;

@@ -4,16 +4,16 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { mendPacksOf } from "../verify/mend.ts";
-import type { Archive } from "../state/home.ts";
-import { Copier } from "../copy/copier.ts";
-import { Copies } from "../copies/copies.ts";
-import { catchUp } from "../copy/copy_pass.ts";
-import { type Agent, agentOf } from "../copies/destinations.ts";
-import { releaseBatch } from "../space/release.ts";
-import { thawPacks } from "../read/thaw.ts";
-import { requeue } from "../copy/requeue.ts";
-import { stagingHere } from "../requests/here.ts";
+import { type Agent, agentOf } from "../transfer/agent.ts";
+import { mendPacksOf } from "../upkeep/verify/mend.ts";
+import type { Archive } from "../stored/state/home.ts";
+import { Copier } from "../transfer/copy/copier.ts";
+import { Copies } from "../stored/copies/copies.ts";
+import { catchUp } from "../transfer/copy/copy_pass.ts";
+import { releaseBatch } from "../transfer/space/release.ts";
+import { thawPacks } from "../transfer/read/thaw.ts";
+import { requeue } from "../transfer/copy/requeue.ts";
+import { stagingHere } from "../service/requests/here.ts";
 import {
   outcome,
   type Subject,
@@ -21,9 +21,9 @@ import {
   surveyTrees,
   type Tell,
   unreadableOutcome,
-} from "../copies/survey.ts";
-import { safetyOf } from "../copies/safety.ts";
-import { noteApplied, rulesKey } from "../copy/changed_rules.ts";
+} from "../stored/copies/survey.ts";
+import { safetyOf } from "../stored/copies/safety.ts";
+import { noteApplied, rulesKey } from "../transfer/copy/changed_rules.ts";
 import { FsError } from "../../fs/io/errors.ts";
 
 const FIRST_PAUSE_MS = 500;

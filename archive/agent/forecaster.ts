@@ -9,21 +9,21 @@
  */
 
 import { REPORT_EVERY_MS, type SpaceForecast } from "../../format/archive_space.ts";
-import type { Agent } from "../copies/destinations.ts";
-import { copyCursor } from "../copy/cursor.ts";
-import type { Member } from "../nodes/member.ts";
-import type { Pressure } from "../space/pressure.ts";
-import { freeableBytes, stagingReserve } from "../space/release.ts";
-import { MAX_PAUSE_MS } from "../stage/waits.ts";
-import { awaitCommits } from "../state/barrier.ts";
-import { FOREVER, RELEASABLE, TO_COPY } from "../state/queues.ts";
+import type { Agent } from "../transfer/agent.ts";
+import { copyCursor } from "../transfer/copy/cursor.ts";
+import type { Member } from "../transfer/nodes/member.ts";
+import type { Pressure } from "../transfer/space/pressure.ts";
+import { freeableBytes, stagingReserve } from "../transfer/space/release.ts";
+import { MAX_PAUSE_MS } from "../transfer/stage/waits.ts";
+import { awaitCommits } from "../stored/state/barrier.ts";
+import { FOREVER, RELEASABLE, TO_COPY } from "../stored/state/queues.ts";
 import {
   filesBeingWritten,
   readSpaceState,
   removeReports,
   type SpaceState,
   writeForecast,
-} from "../state/space.ts";
+} from "../stored/state/space.ts";
 import { freeReserved } from "./steps.ts";
 
 export const BEAT_MS = 500;

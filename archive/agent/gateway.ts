@@ -6,12 +6,12 @@
  */
 
 import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
-import { queueing } from "../stage/queue.ts";
-import type { Archive } from "../state/home.ts";
-import { changeAll, isFile } from "../state/inodes.ts";
-import { FOREVER, TO_STAGE } from "../state/queues.ts";
-import { answerToGateway, isAskedByGateway } from "../state/sam_flags.ts";
-import { changesFrom } from "../state/changes.ts";
+import { queueing } from "../transfer/stage/queue.ts";
+import type { Archive } from "../stored/state/home.ts";
+import { changeAll, isFile } from "../stored/state/inodes.ts";
+import { FOREVER, TO_STAGE } from "../stored/state/queues.ts";
+import { answerToGateway, isAskedByGateway } from "../stored/state/sam_flags.ts";
+import { changesFrom } from "../stored/state/changes.ts";
 
 const CURSOR = "gateway.cursor";
 

@@ -9,7 +9,7 @@
 
 import { isOutdated } from "../base/env.ts";
 import type { JobState } from "../base/monitor.ts";
-import { type Agent, renewedAgent } from "../copies/destinations.ts";
+import { type Agent, renewedAgent } from "../transfer/agent.ts";
 
 const TICK_MS = 250;
 /** A jump of the clock during a run must not make its pause endless. */

@@ -1,10 +1,10 @@
 /** Keeps the verdict of `status` up to date in a running agent, for its metrics. */
 
-import type { Agent } from "../copies/destinations.ts";
-import { runningAgents } from "../nodes/roster.ts";
-import { archiveStatus } from "./status.ts";
+import type { Agent } from "../transfer/agent.ts";
+import { runningAgents } from "../transfer/nodes/roster.ts";
+import { archiveStatus } from "../service/status/status.ts";
 import { step } from "./steps.ts";
-import { type ArchiveVerdict, verdictOf } from "./verdict.ts";
+import { type ArchiveVerdict, verdictOf } from "../service/status/verdict.ts";
 import type { Job } from "./jobs.ts";
 
 const START_MS = 2000;

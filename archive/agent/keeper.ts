@@ -1,24 +1,25 @@
 /** What one agent at a time does: releasing, copying, repairs, the catalog, and upkeep of targets. */
 
-import { isLost } from "../catalog/objects.ts";
+import { isLost } from "../stored/catalog/objects.ts";
 import { IndexError } from "../base/database.ts";
-import { auditCatalog } from "../points/audit.ts";
-import { followPoints } from "../points/indexing.ts";
-import { DAY_MS } from "../policy/units.ts";
-import { newestPointTime } from "../points/point.ts";
-import type { Member } from "../nodes/member.ts";
-import { reclaimIfDue } from "../reclaim/reclaim.ts";
-import { verifyDue } from "../verify/scrub.ts";
-import { clockJump } from "../state/clock.ts";
-import type { Term } from "../state/term.ts";
-import { copyPass } from "../copy/copy_pass.ts";
-import { type Agent, tendTapes } from "../copies/destinations.ts";
+import type { Agent } from "../transfer/agent.ts";
+import { auditCatalog } from "../stored/points/audit.ts";
+import { followPoints } from "../stored/points/indexing.ts";
+import { DAY_MS } from "../base/policy/units.ts";
+import { newestPointTime } from "../stored/points/point.ts";
+import type { Member } from "../transfer/nodes/member.ts";
+import { reclaimIfDue } from "../upkeep/reclaim/reclaim.ts";
+import { verifyDue } from "../upkeep/verify/scrub.ts";
+import { clockJump } from "../stored/state/clock.ts";
+import type { Term } from "../stored/state/term.ts";
+import { copyPass } from "../transfer/copy/copy_pass.ts";
+import { tendTapes } from "../stored/copies/destinations.ts";
 import { BEAT_MS, Forecaster } from "./forecaster.ts";
 import { FAILURE_REST, type Job, Jobs } from "./jobs.ts";
-import { Pressure } from "../space/pressure.ts";
-import { releasePass } from "../space/release.ts";
-import { StageQueue } from "../stage/queue.ts";
-import type { Stager } from "../stage/stager.ts";
+import { Pressure } from "../transfer/space/pressure.ts";
+import { releasePass } from "../transfer/space/release.ts";
+import { StageQueue } from "../transfer/stage/queue.ts";
+import type { Stager } from "../transfer/stage/stager.ts";
 import {
   attempt,
   CHORES_MS,
@@ -35,8 +36,8 @@ import {
   watchFiles,
   watchPoints,
 } from "./steps.ts";
-import { applyChangedRules } from "../copy/changed_rules.ts";
-import { storeConfiguration } from "../state/configurations.ts";
+import { applyChangedRules } from "../transfer/copy/changed_rules.ts";
+import { storeConfiguration } from "../stored/state/configurations.ts";
 import { followGateway } from "./gateway.ts";
 
 /** Between two looks at what is due for verifying and reclaiming. */

@@ -4,11 +4,11 @@ import { FsError } from "../../fs/io/errors.ts";
 import { survivable } from "../base/errors.ts";
 import { tapesOf } from "../base/media.ts";
 import { Meter } from "../base/meter.ts";
-import type { Agent } from "../copies/destinations.ts";
-import type { Stager } from "../stage/stager.ts";
-import { type Activity, RATES, writeActivity } from "../nodes/activity.ts";
-import type { FailureLog } from "../nodes/failure_log.ts";
-import type { Identity } from "../nodes/member.ts";
+import type { Agent } from "../transfer/agent.ts";
+import type { Stager } from "../transfer/stage/stager.ts";
+import { type Activity, RATES, writeActivity } from "../transfer/nodes/activity.ts";
+import type { FailureLog } from "../transfer/nodes/failure_log.ts";
+import type { Identity } from "../transfer/nodes/member.ts";
 import type { Job } from "./jobs.ts";
 
 const LOOK_MS = 1000;

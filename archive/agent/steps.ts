@@ -1,23 +1,23 @@
 /** The steps of the agent's jobs. One that fails raises an alert, and ends no job. */
 
-import { writePoint } from "../points/point.ts";
+import type { Agent } from "../transfer/agent.ts";
+import { writePoint } from "../stored/points/point.ts";
 import { isTargetFailure, SpoolError, survivable } from "../base/errors.ts";
-import { freePreallocated } from "../query/preallocation.ts";
-import { enforceQuotas } from "../query/quota/enforce.ts";
-import { followChanges, recordStorage } from "../verify/following.ts";
-import { extendLocksIfDue, relockUnmarked } from "../reclaim/locks.ts";
-import { mendIncomplete, mendPacksOf, queueWeakPacks } from "../verify/mend.ts";
-import { watchCatalog } from "../verify/mend_catalog.ts";
-import { reconcileIfDue } from "../verify/reconcile.ts";
-import type { Archive } from "../state/home.ts";
-import type { Agent } from "../copies/destinations.ts";
-import { followPins } from "../stage/pinned.ts";
-import { hasPins } from "../state/pins.ts";
-import { requeueChanged } from "../copy/requeue.ts";
-import { noteDropped } from "../restore/dropped.ts";
-import { watchDamagedFiles } from "../copies/health.ts";
-import { survey } from "../copies/survey.ts";
-import { FOREVER, RELEASABLE } from "../state/queues.ts";
+import { freePreallocated } from "../service/query/preallocation.ts";
+import { enforceQuotas } from "../service/query/quota/enforce.ts";
+import { followChanges, recordStorage } from "../upkeep/verify/following.ts";
+import { extendLocksIfDue, relockUnmarked } from "../upkeep/reclaim/locks.ts";
+import { mendIncomplete, mendPacksOf, queueWeakPacks } from "../upkeep/verify/mend.ts";
+import { watchCatalog } from "../upkeep/verify/mend_catalog.ts";
+import { reconcileIfDue } from "../upkeep/verify/reconcile.ts";
+import type { Archive } from "../stored/state/home.ts";
+import { followPins } from "../transfer/stage/pinned.ts";
+import { hasPins } from "../stored/state/pins.ts";
+import { requeueChanged } from "../transfer/copy/requeue.ts";
+import { noteDropped } from "../transfer/restore/dropped.ts";
+import { watchDamagedFiles } from "../stored/copies/health.ts";
+import { survey } from "../stored/copies/survey.ts";
+import { FOREVER, RELEASABLE } from "../stored/state/queues.ts";
 
 /** Between two looks at the targets, the incomplete packs and the requests to stage. */
 export const CHORES_MS = 10_000;

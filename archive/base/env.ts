@@ -3,11 +3,11 @@
 import type { DatabaseSync } from "node:sqlite";
 import type { Random } from "../../fs/io/env.ts";
 import type { Volume } from "../../fs/live/volume.ts";
-import type { TimeZone } from "../policy/times.ts";
+import type { TimeZone } from "./policy/times.ts";
 import type { Hashers } from "./hasher.ts";
 import type { OpenSource } from "./import_source.ts";
 import type { Monitor } from "./monitor.ts";
-import type { Policy } from "../policy/policy.ts";
+import type { Policy } from "./policy/policy.ts";
 import type { Source, Target } from "./target.ts";
 
 export interface WallClock {

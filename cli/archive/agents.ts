@@ -1,6 +1,6 @@
 /** The lines of `scoutfs archive status` about the agents. */
 
-import type { AgentStatus } from "../../archive/nodes/roster.ts";
+import type { AgentStatus } from "../../archive/transfer/nodes/roster.ts";
 import { durationText } from "./progress.ts";
 
 function agentText({ host, pid, lastSeen }: AgentStatus): string {

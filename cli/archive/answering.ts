@@ -1,23 +1,17 @@
-/** The process that answers one question of an ordinary user, as root (question_service.ts). */
+/** The process that answers one question of an ordinary user, as root (question_server.ts). */
 
 import { setPriority } from "node:os";
-import { dirname } from "node:path";
 import * as v from "valibot";
 import { Monitor } from "../../archive/base/monitor.ts";
-import { maySearch, pathError, type Viewer } from "../../archive/query/access.ts";
-import { answer } from "../../archive/query/answer.ts";
-import { QUESTION, type Question } from "../../archive/query/question.ts";
-import { openArchive } from "../../archive/state/home.ts";
-import { ACCESS_ACL } from "../../archive/catalog/record.ts";
-import { aclText } from "../../archive/query/tree/entry.ts";
-import { EACCES, EINVAL, EOPNOTSUPP } from "../../format/errno.ts";
+import { answer } from "../../archive/service/query/answer.ts";
+import { QUESTION, type Question } from "../../archive/service/query/question.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
+import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { nullFor } from "../../fs/live/descriptor.ts";
-import { openFile } from "../../fs/live/file.ts";
-import { realPath } from "../../fs/sys/paths.ts";
 import { printLine } from "../terminal/output.ts";
-import { openEnv } from "./env.ts";
-import type { Message, Order } from "./question_socket.ts";
+import { openEnv } from "../../archive/host/env.ts";
+import { requireWayTo } from "../../archive/host/sockets/mount_access.ts";
+import type { Message, Order } from "../../archive/host/sockets/question_client.ts";
 
 const NICENESS = 10;
 
@@ -31,15 +25,6 @@ function questionIn(text: string): Question {
       EINVAL,
       "the agent does not understand the question: is it of another version?",
     );
-  }
-}
-
-/** The directories above the mount can keep a user from the whole volume. */
-export async function requireWayTo(mount: string, viewer: Viewer): Promise<void> {
-  for (let path = realPath(mount); path !== "/";) {
-    await using dir = await openFile(path = dirname(path), { blocking: true });
-    const acl = aclText(await dir.getXattr(ACCESS_ACL).catch(nullFor(EOPNOTSUPP)) ?? "");
-    if (!maySearch(viewer, { ...await dir.stat(), acl })) throw pathError(EACCES);
   }
 }
 

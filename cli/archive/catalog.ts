@@ -1,21 +1,21 @@
 /** `scoutfs archive versions`, `restore` and `adopt`. */
 
-import { suggestion } from "../../archive/policy/document.ts";
+import { suggestion } from "../../archive/base/policy/document.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { deletedPaths } from "../../archive/query/missing.ts";
-import { adopt } from "../../archive/restore/adopt.ts";
-import { droppedPaths, NOT_ALL_READ } from "../../archive/restore/dropped.ts";
-import { restore } from "../../archive/restore/restore.ts";
-import type { Share, Tell, Version } from "../../archive/restore/results.ts";
-import { checkShare } from "../../archive/restore/shares.ts";
-import { versionsOf } from "../../archive/restore/versions.ts";
-import { settleDropped } from "../../archive/state/dropped.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { deletedPaths } from "../../archive/service/query/missing.ts";
+import { adopt } from "../../archive/transfer/restore/adopt.ts";
+import { droppedPaths, NOT_ALL_READ } from "../../archive/transfer/restore/dropped.ts";
+import { restore } from "../../archive/transfer/restore/restore.ts";
+import type { Share, Tell, Version } from "../../archive/transfer/history/results.ts";
+import { checkShare } from "../../archive/transfer/restore/shares.ts";
+import { versionsOf } from "../../archive/transfer/history/versions.ts";
+import { settleDropped } from "../../archive/stored/state/dropped.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText, printable } from "../../format/text.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { envOf, type HostEnv, openEnv } from "./env.ts";
+import { envOf, type HostEnv, openEnv } from "../../archive/host/env.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import { shownPath, volumePath } from "./paths.ts";
+import { shownPath, volumePath } from "../../archive/host/paths.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 import { timeOption } from "./times.ts";

@@ -7,10 +7,10 @@
  */
 
 import { survivable } from "../../archive/base/errors.ts";
-import { MOST_INODES, type ShownSafety } from "../../archive/query/question.ts";
-import { OriginalReader } from "../../archive/read/original.ts";
-import { isDirectory, isFile } from "../../archive/state/inodes.ts";
-import { inThreads } from "../../archive/targets/hashing/hashers.ts";
+import { MOST_INODES, type ShownSafety } from "../../archive/service/query/question.ts";
+import { OriginalReader } from "../../archive/transfer/read/original.ts";
+import { isDirectory, isFile } from "../../archive/stored/state/inodes.ts";
+import { inThreads } from "../../archive/stored/targets/hashing/hashers.ts";
 import { EINVAL, ENOENT, ENOSYS, ENOTTY, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
 import { O_NOFOLLOW, O_PATH, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { jsonText, textOfBytes } from "../../format/text.ts";
@@ -20,9 +20,9 @@ import { type LiveFile, openFile } from "../../fs/live/file.ts";
 import { entriesOf } from "../../fs/live/names.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { O_RDONLY } from "../../fs/sys/libc.ts";
-import { askSafety } from "./ask.ts";
+import { askSafety } from "../../archive/host/client/ask.ts";
 import { safetyRows } from "./file_lines.ts";
-import { stampOfOpen } from "./open_stamp.ts";
+import { stampOfOpen } from "../../archive/host/client/open_stamp.ts";
 import { amountText } from "./progress.ts";
 import type { Report } from "./report.ts";
 

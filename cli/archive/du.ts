@@ -1,10 +1,10 @@
 /** `scoutfs archive du`: a table of files and bytes. */
 
-import { type Grouping, UNLINKED, type Usage } from "../../archive/query/question.ts";
+import { type Grouping, UNLINKED, type Usage } from "../../archive/service/query/question.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { accountName } from "./accounts.ts";
-import { ask } from "./ask.ts";
+import { ask } from "../../archive/host/client/ask.ts";
 import type { Report } from "./report.ts";
 import { localTime } from "./times.ts";
 

@@ -1,21 +1,21 @@
 /** `scoutfs archive export`, which any user can run who can read the configuration and the targets. */
 
 import { basename, dirname, join } from "node:path";
-import { exportPaths } from "../../archive/export/export.ts";
-import type { Config } from "../../archive/policy/config.ts";
-import { suggestion } from "../../archive/policy/document.ts";
-import { isWithin } from "../../archive/restore/paths.ts";
+import { exportPaths } from "../../archive/transfer/export/export.ts";
+import type { Config } from "../../archive/base/policy/config.ts";
+import { suggestion } from "../../archive/base/policy/document.ts";
+import { isWithin } from "../../archive/transfer/history/paths.ts";
 import { EINVAL } from "../../format/errno.ts";
 import { jsonText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { openTargets, readConfig } from "./env.ts";
+import { openTargets, readConfig } from "../../archive/host/env.ts";
 import { temporarySpool } from "./export_spool.ts";
 import { OutputFile } from "./output_file.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import { archivedPath } from "./paths.ts";
+import { archivedPath } from "../../archive/host/paths.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 import { timeOption } from "./times.ts";

@@ -6,7 +6,7 @@
 
 import { hostname, tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { errnoOfCall, reasonOfCall } from "../../archive/targets/disk_file.ts";
+import { errnoOfCall, reasonOfCall } from "../../archive/stored/targets/disk_file.ts";
 import { FsError } from "../../fs/io/errors.ts";
 
 /** False also on a filesystem without locks, where nothing then counts as abandoned. */

@@ -1,10 +1,8 @@
 /** The status of a file as text. */
 
-import type { FileStatus } from "../../archive/agent/status.ts";
+import type { FileStatus } from "../../archive/service/status/status.ts";
 import { formatSize } from "../terminal/sizes.ts";
-
-/** What a file says by itself, without the configuration or the records of packs. */
-export type OwnStatus = Omit<FileStatus, "rules" | "safety" | "copies" | "failure">;
+import type { OwnStatus } from "../../archive/host/client/user_file_status.ts";
 
 type Judged = Pick<FileStatus, "safety" | "copies">;
 

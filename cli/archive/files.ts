@@ -1,24 +1,14 @@
 /** `scoutfs archive copy`, `release`, `stage` and `rescan`. */
 
-import {
-  type CommandOptions,
-  copyFiles,
-  releaseFiles,
-  rescan,
-  stageFiles,
-} from "../../archive/agent/commands.ts";
-import type { Outcome, Tell } from "../../archive/copies/survey.ts";
-import { type Archive, openArchive } from "../../archive/state/home.ts";
-import { envOf, type HostEnv, openEnv } from "./env.ts";
+import { type CommandOptions, rescan } from "../../archive/agent/commands.ts";
+import type { Outcome } from "../../archive/stored/copies/survey.ts";
+import { type Archive, openArchive } from "../../archive/stored/state/home.ts";
+import { envOf, type HostEnv } from "../../archive/host/env.ts";
+import { COMMANDS, shown } from "../../archive/host/client/file_actions.ts";
 import { DONE, type FileOptions, Outcomes } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import { namedInodes, shownPath } from "./paths.ts";
-import type { Context, DryRun, Report } from "./report.ts";
-
-const COMMANDS = { copy: copyFiles, release: releaseFiles, stage: stageFiles };
-
-const shown = (env: HostEnv, file: Outcome): Outcome =>
-  file.path === `inode ${file.ino}` ? file : { ...file, path: shownPath(env, file.path) };
+import { namedInodes } from "../../archive/host/paths.ts";
+import type { DryRun, Report } from "./report.ts";
 
 export async function act(
   report: Report,
@@ -48,20 +38,6 @@ export async function actOn(
   const tell = (file: Outcome) => outcomes.add(shown(env, file), named.has(file.ino));
   await COMMANDS[verb](archive, roots, options, tell);
   outcomes.sumUp();
-}
-
-/** For the library: all below the paths, until `signal` aborts. */
-export async function actOnAll(
-  context: Context,
-  verb: keyof typeof COMMANDS,
-  paths: readonly string[],
-  signal: AbortSignal,
-  tell: Tell,
-): Promise<void> {
-  await using env = await openEnv(context.options.config, context.monitor, { signal });
-  const roots = await namedInodes(context, env, paths, true),
-    options = { wait: false, dryRun: false };
-  await COMMANDS[verb](await openArchive(env), roots, options, (file) => tell(shown(env, file)));
 }
 
 export async function rescanAll(report: Report, { dryRun = false }: DryRun): Promise<void> {

@@ -1,13 +1,13 @@
 /** `scoutfs archive find`: from its options to a question, and from the answer to lines. */
 
-import type { Filter, Found, Send } from "../../archive/query/question.ts";
-import { parseBytes } from "../../archive/policy/units.ts";
+import type { Filter, Found, Send } from "../../archive/service/query/question.ts";
+import { parseBytes } from "../../archive/base/policy/units.ts";
 import * as linux from "../../format/linux.ts";
 import { jsonText, printable } from "../../format/text.ts";
 import { UsageError } from "../terminal/command.ts";
 import { Output } from "../terminal/output.ts";
 import { accountId, accountName, projectId } from "./accounts.ts";
-import { ask, type PathlessQuestion } from "./ask.ts";
+import { ask, type PathlessQuestion } from "../../archive/host/client/ask.ts";
 import type { Report } from "./report.ts";
 import { localTime, timeOption } from "./times.ts";
 

@@ -1,10 +1,10 @@
 /** The part of `scoutfs archive status` that says what holds the data device. */
 
-import { type Holding, spaceStatus } from "../../archive/agent/space_status.ts";
-import type { ArchiveStatus } from "../../archive/agent/status.ts";
+import { type Holding, spaceStatus } from "../../archive/service/status/space_status.ts";
+import type { ArchiveStatus } from "../../archive/service/status/status.ts";
 import { survivable } from "../../archive/base/errors.ts";
-import type { Holder } from "../../archive/query/tree/holders.ts";
-import type { Archive } from "../../archive/state/home.ts";
+import type { Holder } from "../../archive/service/query/tree/holders.ts";
+import type { Archive } from "../../archive/stored/state/home.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { formatSize } from "../terminal/sizes.ts";

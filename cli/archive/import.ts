@@ -2,20 +2,20 @@
 
 import { resolve } from "node:path";
 import type { SourceListing } from "../../archive/base/import_source.ts";
-import { forgetImports, importTree } from "../../archive/import/import.ts";
-import type { ImportCounts, ImportEvent } from "../../archive/import/making.ts";
-import { parseBytes } from "../../archive/policy/units.ts";
-import { listLocal, listPipe } from "../../archive/sources/open.ts";
-import type { IdLookup } from "../../archive/sources/tar_entries.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { forgetImports, importTree } from "../../archive/transfer/import/import.ts";
+import type { ImportCounts, ImportEvent } from "../../archive/transfer/import/making.ts";
+import { parseBytes } from "../../archive/base/policy/units.ts";
+import { listLocal, listPipe } from "../../archive/stored/sources/open.ts";
+import type { IdLookup } from "../../archive/stored/sources/tar_entries.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";
 import { openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { UsageError } from "../terminal/command.ts";
-import { physical } from "./ask.ts";
-import { envOf, type HostEnv } from "./env.ts";
+import { physical } from "../../archive/host/client/ask.ts";
+import { envOf, type HostEnv } from "../../archive/host/env.ts";
 import { listAt } from "./path_list.ts";
-import { shownPath, volumePath } from "./paths.ts";
+import { shownPath, volumePath } from "../../archive/host/paths.ts";
 import { amountText, counted } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 
@@ -99,7 +99,7 @@ async function listingOf(
     const volumeDevice = (await env.volume.mount.stat()).device;
     return await listLocal(env, sources, { volumeDevice, idOf, maxUnpacked });
   }
-  const { BucketListing } = await import("../../archive/sources/bucket.ts");
+  const { BucketListing } = await import("../../archive/stored/sources/bucket.ts");
   const files = { credentials: resolve(credentials!), ca: ca && resolve(ca) };
   const address = { s3: sources[0], ...files, region, virtual_hosted: virtualHosted };
   return await BucketListing.open(address, env, Deno.umask());

@@ -3,16 +3,16 @@
 import { dirname, resolve } from "node:path";
 import { isTargetFailure } from "../../archive/base/errors.ts";
 import { NEWEST_FORMAT } from "../../archive/base/format.ts";
-import { parseConfig } from "../../archive/policy/config.ts";
-import { DEFAULT_SPOOL } from "../../archive/policy/schema.ts";
-import { extendLocksIfDue } from "../../archive/reclaim/locks.ts";
-import { initArchive } from "../../archive/state/ownership.ts";
-import { errnoOfCall, reasonOfCall } from "../../archive/targets/disk_file.ts";
+import { parseConfig } from "../../archive/base/policy/config.ts";
+import { DEFAULT_SPOOL } from "../../archive/base/policy/schema.ts";
+import { extendLocksIfDue } from "../../archive/upkeep/reclaim/locks.ts";
+import { initArchive } from "../../archive/stored/state/ownership.ts";
+import { errnoOfCall, reasonOfCall } from "../../archive/stored/targets/disk_file.ts";
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { exists, removeFile } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { type HostEnv, openEnv, readConfig, uidOf } from "./env.ts";
+import { type HostEnv, openEnv, readConfig, uidOf } from "../../archive/host/env.ts";
 import type { DryRun, Report } from "./report.ts";
 
 interface InitOptions extends DryRun {

@@ -1,11 +1,11 @@
 /** `scoutfs archive log`. */
 
-import { type RecentFailure, recentFailures } from "../../archive/agent/failures.ts";
-import { KEPT_OF_A_KIND } from "../../archive/nodes/failure_log.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { type RecentFailure, recentFailures } from "../../archive/service/status/failures.ts";
+import { KEPT_OF_A_KIND } from "../../archive/transfer/nodes/failure_log.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";
-import { envForLooking } from "./config_in_force.ts";
-import { shownPath } from "./paths.ts";
+import { envForLooking } from "../../archive/host/config_in_force.ts";
+import { shownPath } from "../../archive/host/paths.ts";
 import type { Report } from "./report.ts";
 import { localTime, timeOption } from "./times.ts";
 

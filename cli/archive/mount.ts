@@ -1,9 +1,9 @@
 /** `scoutfs archive mount`: the process that serves the past as a folder. It needs no volume. */
 
 import { Monitor } from "../../archive/base/monitor.ts";
-import { type PastOptions, PastTree } from "../../archive/past/past_tree.ts";
-import { parseDuration } from "../../archive/policy/units.ts";
-import { Allowances } from "../../archive/stage/allowances.ts";
+import { type PastOptions, PastTree } from "../../archive/transfer/past/past_tree.ts";
+import { parseDuration } from "../../archive/base/policy/units.ts";
+import { Allowances } from "../../archive/transfer/read/allowances.ts";
 import { checkMountable, kernelMount, removeDeadMount } from "../../fs/fuse/mount.ts";
 import { serveReadOnly } from "../../fs/fuse/read_only.ts";
 import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
@@ -11,10 +11,14 @@ import { realPath } from "../../fs/sys/paths.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
 import { UsageError } from "../terminal/command.ts";
-import { configBytes, openTargets } from "./env.ts";
+import { configBytes, openTargets } from "../../archive/host/env.ts";
 import { counted } from "./progress.ts";
-import { visitsTo } from "./visits.ts";
-import { configOfPast, followConfig, requireApart } from "./past_config.ts";
+import { visitsTo } from "../../archive/host/daemons/visits.ts";
+import {
+  configOfPast,
+  followConfig,
+  requireApart,
+} from "../../archive/host/daemons/past_config.ts";
 
 interface MountOptions extends Omit<PastOptions, "refreshMs" | "allowances"> {
   readonly refresh: string;

@@ -1,6 +1,6 @@
 /** Prints what became of files: in JSON each one, as text the exceptions and a sum. */
 
-import type { Outcome } from "../../archive/copies/survey.ts";
+import type { Outcome } from "../../archive/stored/copies/survey.ts";
 import { jsonText } from "../../format/text.ts";
 import { amountText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";

@@ -1,6 +1,6 @@
 /** A file that `export` writes front to back, or standard output. Its path need not be UTF-8. */
 
-import { SinkError } from "../../archive/export/streams.ts";
+import { SinkError } from "../../archive/transfer/export/streams.ts";
 import { EAGAIN, EEXIST, EINTR, EINVAL, ENOENT, EROFS } from "../../format/errno.ts";
 import { O_CREAT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";

@@ -1,7 +1,7 @@
 /** The paths of a command: its arguments, and those of `--files-from`. */
 
 import { linesOf, type List, spellingOf } from "../../archive/base/lists.ts";
-import { errnoOfCall } from "../../archive/targets/disk_file.ts";
+import { errnoOfCall } from "../../archive/stored/targets/disk_file.ts";
 import { strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { exists, runtimePath } from "../../fs/sys/paths.ts";

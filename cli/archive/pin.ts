@@ -1,14 +1,14 @@
 /** `scoutfs archive pin` and `unpin`. */
 
-import { listPins, pin, type ShownPin, unpin } from "../../archive/agent/pins.ts";
-import { runningAgents } from "../../archive/nodes/roster.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { listPins, pin, type ShownPin, unpin } from "../../archive/service/requests/pins.ts";
+import { runningAgents } from "../../archive/transfer/nodes/roster.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";
-import { envOf, type HostEnv } from "./env.ts";
+import { envOf, type HostEnv } from "../../archive/host/env.ts";
 import { actOn } from "./files.ts";
 import type { FileOptions } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import { namedInodes, shownPath } from "./paths.ts";
+import { namedInodes, shownPath } from "../../archive/host/paths.ts";
 import type { Report } from "./report.ts";
 import { endOption, localTime } from "./times.ts";
 

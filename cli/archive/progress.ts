@@ -1,6 +1,6 @@
 /** Amounts and times for people, and the text of the progress line. */
 
-import { timeText as timeTextIn } from "../../archive/policy/times.ts";
+import { timeText as timeTextIn } from "../../archive/base/policy/times.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import type { Amount, Monitor } from "../../archive/base/monitor.ts";
 import { formatSize } from "../terminal/sizes.ts";

@@ -2,10 +2,8 @@
 
 import { Option } from "@commander-js/extra-typings";
 import type { Command } from "../terminal/command.ts";
+import { ANSWERING } from "../../archive/host/sockets/answering_flag.ts";
 import type { Report } from "./report.ts";
-
-/** Set for the process that answers a user for the agent (question_service.ts). */
-export const ANSWERING = "SCOUTFS_ANSWERING";
 
 type Work = (report: Report) => Promise<void>;
 

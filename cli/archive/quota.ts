@@ -1,13 +1,13 @@
 /** `scoutfs archive quota` and `quota set`. */
 
-import { parseBytes } from "../../archive/policy/units.ts";
-import type { ShownQuota } from "../../archive/query/question.ts";
-import type { Account, Limits } from "../../archive/state/quotas.ts";
+import { parseBytes } from "../../archive/base/policy/units.ts";
+import type { ShownQuota } from "../../archive/service/query/question.ts";
+import type { Account, Limits } from "../../archive/stored/state/quotas.ts";
 import { printable } from "../../format/text.ts";
 import { UsageError } from "../terminal/command.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { accountId, accountName, projectId } from "./accounts.ts";
-import { ask } from "./ask.ts";
+import { ask } from "../../archive/host/client/ask.ts";
 import type { Report } from "./report.ts";
 import { localTime } from "./times.ts";
 
@@ -91,10 +91,10 @@ function accountOf({ user, group, project }: QuotaOptions): Account {
 export async function setQuota(report: Report, options: QuotaOptions): Promise<void> {
   const account = accountOf(options), limits = limitsOf(options);
   const [{ envOf }, { openArchive }, { setLimits }, { enforceQuotas }] = await Promise.all([
-    import("./env.ts"),
-    import("../../archive/state/home.ts"),
-    import("../../archive/state/quotas.ts"),
-    import("../../archive/query/quota/enforce.ts"),
+    import("../../archive/host/env.ts"),
+    import("../../archive/stored/state/home.ts"),
+    import("../../archive/stored/state/quotas.ts"),
+    import("../../archive/service/query/quota/enforce.ts"),
   ]);
   await using env = await envOf(report);
   const archive = await openArchive(env);

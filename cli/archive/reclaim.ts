@@ -1,15 +1,15 @@
 /** `scoutfs archive reclaim` and `drain`. Both print their plan, then what they did. */
 
-import { suggestion } from "../../archive/policy/document.ts";
-import { drain } from "../../archive/reclaim/drain.ts";
-import { giveUpPoints } from "../../archive/reclaim/give_up.ts";
-import { reclaim, type Reclaiming } from "../../archive/reclaim/reclaim.ts";
-import { droppedState, settleDropped } from "../../archive/state/dropped.ts";
-import { type Archive, openArchive } from "../../archive/state/home.ts";
-import { requireOwned } from "../../archive/state/ownership.ts";
+import { suggestion } from "../../archive/base/policy/document.ts";
+import { drain } from "../../archive/upkeep/reclaim/drain.ts";
+import { giveUpPoints } from "../../archive/upkeep/reclaim/give_up.ts";
+import { reclaim, type Reclaiming } from "../../archive/upkeep/reclaim/reclaim.ts";
+import { droppedState, settleDropped } from "../../archive/stored/state/dropped.ts";
+import { type Archive, openArchive } from "../../archive/stored/state/home.ts";
+import { requireOwned } from "../../archive/stored/state/ownership.ts";
 import { invalidValue } from "../terminal/command.ts";
 import { formatSize } from "../terminal/sizes.ts";
-import { envOf } from "./env.ts";
+import { envOf } from "../../archive/host/env.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 

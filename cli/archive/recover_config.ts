@@ -3,16 +3,16 @@
 import { resolve } from "node:path";
 import { stringify } from "smol-toml";
 import type { Target } from "../../archive/base/target.ts";
-import { labelNumbers } from "../../archive/catalog/documents.ts";
-import { type Config, parseConfig } from "../../archive/policy/config.ts";
-import { TomlDocument } from "../../archive/policy/document.ts";
-import { portableText } from "../../archive/policy/portable.ts";
-import { CONFIGURATIONS } from "../../archive/state/configurations.ts";
+import { labelNumbers } from "../../archive/stored/catalog/documents.ts";
+import { type Config, parseConfig } from "../../archive/base/policy/config.ts";
+import { TomlDocument } from "../../archive/base/policy/document.ts";
+import { portableText } from "../../archive/base/policy/portable.ts";
+import { CONFIGURATIONS } from "../../archive/stored/state/configurations.ts";
 import { ENOENT } from "../../format/errno.ts";
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { openTargets, readConfig, uidOf } from "./env.ts";
+import { openTargets, readConfig, uidOf } from "../../archive/host/env.ts";
 import { timeText } from "./progress.ts";
 import type { Report } from "./report.ts";
 

@@ -1,10 +1,10 @@
 /** The result of a rehearsal in words and in JSON, for `rehearse`, `status` and the report. */
 
-import type { RehearsalFailure } from "../../archive/state/home_values.ts";
-import type { RehearsalStatus } from "../../archive/state/rehearsals.ts";
+import type { RehearsalFailure } from "../../archive/stored/state/home_values.ts";
+import type { RehearsalStatus } from "../../archive/stored/state/rehearsals.ts";
 import { jsonText } from "../../format/text.ts";
-import type { HostEnv } from "./env.ts";
-import { shownPath } from "./paths.ts";
+import type { HostEnv } from "../../archive/host/env.ts";
+import { shownPath } from "../../archive/host/paths.ts";
 import { amountText, counted } from "./progress.ts";
 
 /** What was read, without the result. */

@@ -1,12 +1,12 @@
 /** `scoutfs archive rehearse`. */
 
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
-import { suggestion } from "../../archive/policy/document.ts";
-import { parseBytes } from "../../archive/policy/units.ts";
-import { type RehearsalRequest, rehearse } from "../../archive/verify/rehearse/rehearse.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { suggestion } from "../../archive/base/policy/document.ts";
+import { parseBytes } from "../../archive/base/policy/units.ts";
+import { type RehearsalRequest, rehearse } from "../../archive/upkeep/verify/rehearse/rehearse.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { invalidValue } from "../terminal/command.ts";
-import { envOf } from "./env.ts";
+import { envOf } from "../../archive/host/env.ts";
 import { failureText, rehearsalJson, rehearsalText } from "./rehearsals.ts";
 import type { Report } from "./report.ts";
 

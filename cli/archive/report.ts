@@ -7,15 +7,13 @@ import { Monitor } from "../../archive/base/monitor.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { printLine, tryPrintError, tryWriteError } from "../terminal/output.ts";
+import type { Context } from "../../archive/host/context.ts";
 import { progressLine } from "./progress.ts";
 
 export interface Common {
   readonly config: string;
   readonly json?: true;
 }
-
-/** What work needs of a command. The library has one that prints nothing. */
-export type Context = Pick<Report, "options" | "monitor" | "note" | "attempt">;
 
 export interface DryRun {
   readonly dryRun?: boolean;
@@ -24,7 +22,7 @@ export interface DryRun {
 const PROGRESS_MS = 250;
 const CLEAR_LINE = "\r\x1b[K";
 
-export class Report implements Disposable {
+export class Report implements Context, Disposable {
   readonly monitor = new Monitor((line) => this.note(line));
   #timer: ReturnType<typeof setInterval> | undefined;
   #showsProgress = false;

@@ -1,6 +1,6 @@
 /** The status of stage requests as text and as JSON. */
 
-import type { RequestStatus } from "../../archive/requests/api.ts";
+import type { RequestStatus } from "../../archive/service/requests/api.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { accountName } from "./accounts.ts";

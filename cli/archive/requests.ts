@@ -1,8 +1,8 @@
 /** `scoutfs archive requests`, `wait` and `cancel`, and the `stage` that makes a request for an agent. */
 
-import { parseDuration } from "../../archive/policy/units.ts";
-import { type AskedPath, isOver, type RequestStatus } from "../../archive/requests/api.ts";
-import { isDirectory, isFile } from "../../archive/state/inodes.ts";
+import { parseDuration } from "../../archive/base/policy/units.ts";
+import { type AskedPath, isOver, type RequestStatus } from "../../archive/service/requests/api.ts";
+import { isDirectory, isFile } from "../../archive/stored/state/inodes.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { jsonText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -16,14 +16,15 @@ import {
   isAgentAway,
   mountFor,
   watch,
-} from "./connection.ts";
+} from "../../archive/host/client/connection.ts";
 import { undoneAtSignal } from "./interruption.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import { patient } from "./patient_requests.ts";
-import { needsRecursive } from "./paths.ts";
+import { patient } from "../../archive/host/client/patient_requests.ts";
+import { needsRecursive } from "../../archive/host/paths.ts";
 import type { Report } from "./report.ts";
 import { requestJson, requestLines, requestTable } from "./request_lines.ts";
+import { urlOf } from "./server_url.ts";
 
 const HINT_AFTER_MS = 5000, AGENT_POLL_MS = 500;
 
@@ -39,7 +40,7 @@ interface Reached extends Connection {
 async function reach(report: Report, { server }: ServerOption, path?: string): Promise<Reached> {
   const connection = server === undefined
     ? await connect(report, path)
-    : await (await import("./remote.ts")).connectTo(server);
+    : await (await import("../../archive/host/client/http_client.ts")).connectTo(urlOf(server));
   const { requests } = connection, usesAgent = server === undefined && Deno.uid() !== 0;
   return { ...connection, patiently: usesAgent ? patient(requests) : requests };
 }

@@ -1,39 +1,18 @@
-/**
- * `scoutfs archive run`: the agent's process. It outlives its mount.
- *
- * Invariant: while it waits for the mount it holds nothing of the old one, which can therefore end.
- */
+/** `scoutfs archive run`: the agent's process, and its one pass with `--once`. */
 
-import { resolve } from "node:path";
-import { runAgent, runOnce } from "../../archive/agent/agent.ts";
-import { inBackground } from "../../archive/agent/background.ts";
-import type { ArchiveVerdict } from "../../archive/agent/verdict.ts";
+import { runOnce } from "../../archive/agent/agent.ts";
 import { survivable } from "../../archive/base/errors.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
-import { FailureLog } from "../../archive/nodes/failure_log.ts";
-import { type Config, parseConfig } from "../../archive/policy/config.ts";
-import { openArchive } from "../../archive/state/home.ts";
-import { FsError } from "../../fs/io/errors.ts";
-import { mountAt } from "../../fs/sys/mount_table.ts";
-import { realPath } from "../../fs/sys/paths.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
-import { CopyInForce } from "./config_in_force.ts";
-import { ConfigWatch } from "./config_watch.ts";
-import { configBytes, envOf, openEnv, uidOf } from "./env.ts";
+import { AgentDaemon, failureLogOf } from "../../archive/host/daemons/agent.ts";
+import { envOf } from "../../archive/host/env.ts";
 import { amountText, durationText } from "./progress.ts";
-import { QuestionService } from "./question_service.ts";
-import { Reloader, requireOneTapeHost } from "./reload.ts";
 import type { Report } from "./report.ts";
-import { RequestSocket } from "./request_service.ts";
-import { systemWallClock } from "./wall_clock.ts";
 
-const MOUNT_POLL_MS = 500;
 /** A step that takes longer, as on a target that hangs, is left as a crash would leave it. */
 const STOP_GRACE_MS = 5000;
-
-const failureLogOf = (monitor: Monitor): FailureLog =>
-  new FailureLog(monitor, Date.now, { host: Deno.hostname(), pid: Deno.pid });
 
 export async function onePass(report: Report): Promise<void> {
   await using env = await envOf(report);
@@ -58,134 +37,9 @@ export async function onePass(report: Report): Promise<void> {
   );
 }
 
-class Service implements Disposable {
-  readonly monitor = new Monitor(daemonLog());
-  isKeeper = false;
-  verdict: ArchiveVerdict | null = null;
-  /** The one in force, and its bytes. */
-  config: Config;
-  #bytes: Uint8Array;
-  readonly #path: string;
-  readonly #copy: CopyInForce;
-  readonly #watch: ConfigWatch;
-  #metrics: { address: string; stop(): Promise<void> } | null = null;
-  readonly #failures = failureLogOf(this.monitor);
-  #hasRun = false;
-
-  constructor(
-    path: string,
-    private readonly stageOnly: boolean,
-    private readonly stop: AbortSignal,
-  ) {
-    this.#bytes = configBytes(path);
-    this.config = parseConfig(path, this.#bytes, uidOf);
-    // Not the real path: a symbolic link may be pointed at another file.
-    this.#path = resolve(path);
-    this.#copy = new CopyInForce(path);
-    this.#watch = new ConfigWatch(this.#path, this.#bytes, this.monitor);
-  }
-
-  [Symbol.dispose](): void {
-    this.#watch[Symbol.dispose]();
-    this.#copy[Symbol.dispose]();
-    void this.#metrics?.stop();
-  }
-
-  /** Only the first start can fail: then somebody is there to read why. */
-  async run(): Promise<void> {
-    const { config, monitor, stop } = this, clock = systemWallClock(stop);
-    await this.#listenAt(config.metrics);
-    while (!stop.aborted) {
-      await this.#serveMount().catch((e: unknown) => {
-        while (e instanceof SuppressedError) e = e.suppressed;
-        if (stop.aborted) return;
-        if (!this.#hasRun || !(e instanceof FsError || e instanceof Unmounted)) throw e;
-        monitor.since.oldestWaiter = null;
-        monitor.raise("mount", `waiting for ${config.mount} to be mounted again: ${e.message}`);
-      });
-      await clock.sleep(MOUNT_POLL_MS).catch(() => {}); // Only stopping rejects.
-    }
-  }
-
-  async #serveMount(): Promise<never> {
-    const { config, monitor, stageOnly } = this, ending = new AbortController();
-    const signal = AbortSignal.any([this.stop, ending.signal]);
-    await using env = await openEnv(config, monitor, { signal });
-    // After `umount -l` all calls still work, and we would keep the volume mounted for ever.
-    const path = realPath(config.mount), mount = mountAt(path), device = mount?.device;
-    const check = () =>
-      mountAt(path)?.device === device || ending.abort(new Unmounted("it was unmounted"));
-    using watch = new DisposableStack();
-    watch.adopt(setInterval(check, MOUNT_POLL_MS), clearInterval);
-    const archive = await openArchive(env);
-    if (!this.#hasRun) await requireOneTapeHost(archive);
-    this.#hasRun = true;
-    monitor.clear("mount");
-    monitor.alerts.clear();
-    await using reloader = new Reloader(env, archive);
-    using questions = mount &&
-      new QuestionService(this.#forQuestions(), mount, archive.id, monitor);
-    const reloadable = { ...archive, inForce: reloader.inForce };
-    await using _requests = mount && new RequestSocket(inBackground(reloadable), mount);
-    const reloading = this.#watch.run(env.clock, async (bytes, isAsked) => {
-      const next = parseConfig(this.#path, bytes, uidOf);
-      await reloader.take(next, isAsked, () => this.#moveMetrics(next.metrics));
-      [this.config, this.#bytes] = [next, bytes];
-      const forQuestions = this.#forQuestions();
-      questions?.reconfigure(forQuestions);
-    }).catch((e: unknown) => ending.abort(e));
-    monitor.log(`serving ${config.mount}${stageOnly ? ", staging only" : ""}`);
-    const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);
-    const onVerdict = (verdict: ArchiveVerdict | null) => void (this.verdict = verdict);
-    return await runAgent(reloadable, {
-      host: Deno.hostname(),
-      pid: Deno.pid,
-      stageOnly,
-      onKeeping,
-      onVerdict,
-      failures: this.#failures,
-      wantsVerdict: () => this.#metrics !== null,
-    }).finally(() => {
-      ending.abort();
-      return reloading;
-    });
-  }
-
-  /** Renews the copy of the configuration, which is what the processes that answer users read. */
-  #forQuestions(): Config & { readonly path: string } {
-    try {
-      this.#copy.write(this.#bytes);
-      return { ...this.config, path: this.#copy.path };
-    } catch (e) {
-      this.monitor.log(`warning: ${survivable(e).message}`);
-      return { ...this.config, path: this.#path };
-    }
-  }
-
-  async #listenAt(address: string | null): Promise<void> {
-    await this.#metrics?.stop();
-    this.#metrics = null;
-    if (address === null) return;
-    const { serveMetrics } = await import("./metrics.ts");
-    this.#metrics = { address, stop: serveMetrics(address, this) };
-  }
-
-  /** The old address is given up first, since the new one may have the same port. */
-  async #moveMetrics(address: string | null): Promise<void> {
-    if (address === (this.#metrics?.address ?? null)) return;
-    await this.#listenAt(address).catch(async (e: unknown) => {
-      await this.#listenAt(this.config.metrics);
-      throw e;
-    });
-  }
-}
-
-/** No `FsError`, which the agent would survive. */
-class Unmounted extends Error {}
-
 export async function serve(configPath: string, stageOnly: boolean): Promise<void> {
   const stop = new AbortController(), overdue = Promise.withResolvers<void>();
-  using service = new Service(configPath, stageOnly, stop.signal);
+  using service = new AgentDaemon(configPath, new Monitor(daemonLog()), stageOnly, stop.signal);
   using cleanup = new DisposableStack();
   cleanup.defer(onRequestToEnd(() => {
     stop.abort();

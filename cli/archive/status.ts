@@ -4,26 +4,26 @@ import {
   type ArchiveStatus,
   archiveStatus,
   type FileStatus,
-  fileStatuses,
-} from "../../archive/agent/status.ts";
-import { LEVELS, verdictOf } from "../../archive/agent/verdict.ts";
-import type { ImportStatus, Need } from "../../archive/import/status.ts";
-import type { MediumStatus, VerifyRound } from "../../archive/copies/health.ts";
-import type { LockStatus } from "../../archive/reclaim/locks.ts";
-import { type Archive, openArchive } from "../../archive/state/home.ts";
+} from "../../archive/service/status/status.ts";
+import { LEVELS, verdictOf } from "../../archive/service/status/verdict.ts";
+import type { ImportStatus, Need } from "../../archive/transfer/import/status.ts";
+import type { MediumStatus, VerifyRound } from "../../archive/stored/copies/health.ts";
+import type { LockStatus } from "../../archive/upkeep/reclaim/locks.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { agentRows } from "./agents.ts";
-import { envForLooking } from "./config_in_force.ts";
-import type { HostEnv } from "./env.ts";
+import { envForLooking } from "../../archive/host/config_in_force.ts";
+import type { HostEnv } from "../../archive/host/env.ts";
 import { fileLines, safetyRows } from "./file_lines.ts";
 import { type ShownHolders, shownHolders } from "./holders.ts";
-import { namedInodes, shownPath } from "./paths.ts";
+import { shownPath } from "../../archive/host/paths.ts";
 import { pinJson, pinText } from "./pin.ts";
 import { amountText, counted, durationText, timeText } from "./progress.ts";
 import { failureText, rehearsalJson, rehearsalText } from "./rehearsals.ts";
+import { statusesOf } from "../../archive/host/client/root_file_status.ts";
 import { localTime } from "./times.ts";
-import type { Context, Report } from "./report.ts";
+import type { Report } from "./report.ts";
 import { writersJson, writersText } from "./writers.ts";
 
 const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
@@ -226,27 +226,4 @@ export async function status(
     return printArchive(report, env, status, await shownHolders(archive, status, space));
   }
   for await (const file of statusesOf(report, env, archive, paths)) printFile(report, env, file);
-}
-
-async function* statusesOf(
-  context: Context,
-  env: HostEnv,
-  archive: Archive,
-  paths: readonly string[],
-) {
-  for await (const file of fileStatuses(archive, await namedInodes(context, env, paths, true))) {
-    yield { ...file, path: shownPath(env, file.path) };
-  }
-}
-
-/** For the library. */
-export async function eachStatus(
-  context: Context,
-  paths: readonly string[],
-  tell: (file: FileStatus) => Promise<void>,
-): Promise<void> {
-  await using env = await envForLooking(context);
-  for await (const file of statusesOf(context, env, await openArchive(env), paths)) {
-    await tell(file);
-  }
 }

@@ -1,22 +1,22 @@
 /** `scoutfs archive tape SUBCOMMAND`. They need the configuration and the drives, and no mount. */
 
-import { suggestion } from "../../archive/policy/document.ts";
-import type { TapeSettings } from "../../archive/policy/schema.ts";
-import { parseBytes } from "../../archive/policy/units.ts";
+import { suggestion } from "../../archive/base/policy/document.ts";
+import type { TapeSettings } from "../../archive/base/policy/schema.ts";
+import { parseBytes } from "../../archive/base/policy/units.ts";
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
-import { openTapes } from "../../archive/targets/open.ts";
-import { DirectorySpool } from "../../archive/targets/spool.ts";
-import { type Deed, type Listed, TapeAdmin } from "../../archive/targets/tape/admin.ts";
-import { testDrives } from "../../archive/targets/tape/self_test.ts";
-import { disable, enable, partsNotInUse } from "../../archive/targets/tape/service.ts";
-import type { Shelf } from "../../archive/targets/tape/shelf.ts";
+import { openTapes } from "../../archive/stored/targets/open.ts";
+import { DirectorySpool } from "../../archive/stored/targets/spool.ts";
+import { type Deed, type Listed, TapeAdmin } from "../../archive/stored/targets/tape/admin.ts";
+import { testDrives } from "../../archive/stored/targets/tape/self_test.ts";
+import { disable, enable, partsNotInUse } from "../../archive/stored/targets/tape/service.ts";
+import type { Shelf } from "../../archive/stored/targets/tape/shelf.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
-import { runtimeDir } from "../mount/paths.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { asSeenFromHere, readConfig } from "./env.ts";
+import { asSeenFromHere, readConfig } from "../../archive/host/env.ts";
 import { amountText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
-import { systemWallClock } from "./wall_clock.ts";
+import { systemWallClock } from "../../archive/host/wall_clock.ts";
 
 export interface TapeOptions extends DryRun {
   readonly target?: string;

@@ -1,6 +1,6 @@
 /** Times in options and in output, in this host's zone. */
 
-import { parseEnd, parseTime, timeText } from "../../archive/policy/times.ts";
+import { parseEnd, parseTime, timeText } from "../../archive/base/policy/times.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import { UsageError } from "../terminal/command.ts";

@@ -1,16 +1,16 @@
 /** `scoutfs archive token`: makes, lists and revokes the tokens of `archive serve`. */
 
-import { parseDuration } from "../../archive/policy/units.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { parseDuration } from "../../archive/base/policy/units.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import {
   createToken,
   listTokens,
   revokeToken,
   type TokenRecord,
-} from "../../archive/state/tokens.ts";
+} from "../../archive/stored/state/tokens.ts";
 import { UsageError } from "../terminal/command.ts";
 import { accountId, accountName } from "./accounts.ts";
-import { envOf } from "./env.ts";
+import { envOf } from "../../archive/host/env.ts";
 import { timeText } from "./progress.ts";
 import type { Report } from "./report.ts";
 

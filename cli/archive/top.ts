@@ -6,17 +6,17 @@ import {
   type ReaderState,
   type Snapshot,
   Top,
-} from "../../archive/agent/top.ts";
-import { RATES } from "../../archive/nodes/activity.ts";
-import { openArchive } from "../../archive/state/home.ts";
+} from "../../archive/service/status/top.ts";
+import { RATES } from "../../archive/transfer/nodes/activity.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText, printable } from "../../format/text.ts";
 import { writeText } from "../terminal/output.ts";
 import { parseNumber } from "../terminal/parse.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { accountName } from "./accounts.ts";
-import { envForLooking } from "./config_in_force.ts";
-import type { HostEnv } from "./env.ts";
-import { shownPath } from "./paths.ts";
+import { envForLooking } from "../../archive/host/config_in_force.ts";
+import type { HostEnv } from "../../archive/host/env.ts";
+import { shownPath } from "../../archive/host/paths.ts";
 import { counted, durationText } from "./progress.ts";
 import type { Report } from "./report.ts";
 import { localTime } from "./times.ts";

@@ -1,8 +1,8 @@
 /** `scoutfs archive upgrade`. */
 
-import { openArchive } from "../../archive/state/home.ts";
-import { upgrade } from "../../archive/state/upgrade.ts";
-import { openEnv, readConfig } from "./env.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
+import { upgrade } from "../../archive/stored/state/upgrade.ts";
+import { openEnv, readConfig } from "../../archive/host/env.ts";
 import type { DryRun, Report } from "./report.ts";
 
 export async function upgradeAll(report: Report, { dryRun = false }: DryRun): Promise<void> {

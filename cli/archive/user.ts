@@ -2,11 +2,12 @@
 
 import { survivable } from "../../archive/base/errors.ts";
 import { Slots } from "../../archive/base/slots.ts";
-import type { Outcome } from "../../archive/copies/survey.ts";
+import type { Outcome } from "../../archive/stored/copies/survey.ts";
+import type { Context } from "../../archive/host/context.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import type { Context, Report } from "./report.ts";
-import { visitAll, type Walk } from "./user_walk.ts";
+import type { Report } from "./report.ts";
+import { visitAll, type Walk } from "../../archive/host/client/user_walk.ts";
 
 const OPEN_AT_ONCE = 8;
 

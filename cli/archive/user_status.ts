@@ -1,51 +1,10 @@
 /** `scoutfs archive status` for ordinary users. */
 
-import { Slots } from "../../archive/base/slots.ts";
 import { jsonText } from "../../format/text.ts";
-import type { LiveFile } from "../../fs/live/file.ts";
-import { MOST_INODES, type ShownSafety } from "../../archive/query/question.ts";
-import { askSafety } from "./ask.ts";
-import { fileLines, type OwnStatus, safetyRows } from "./file_lines.ts";
-import { stampOfOpen } from "./open_stamp.ts";
-import type { Context, Report } from "./report.ts";
-import { type Info, visitAll, type Walk } from "./user_walk.ts";
-
-async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
-  const { ino, size, onlineBlocks, offlineBlocks } = info;
-  const pieces = (await stampOfOpen(file))?.pieces ?? [];
-  const data = offlineBlocks === 0 ? "online" : onlineBlocks === 0 ? "offline" : "partly offline";
-  const sha256 = pieces[0]?.length === size ? pieces[0].sha256 : null;
-  return { ino, path: file.path, size, data, sha256, pieces };
-}
-
-/** Without `copies` where the agent has not answered. */
-type JudgedStatus = OwnStatus & Pick<ShownSafety, "safety"> & Partial<ShownSafety>;
-
-/** Only the agent knows the rules and the copies. */
-export async function eachStatus(
-  context: Context,
-  paths: readonly string[],
-  tell: (file: JudgedStatus) => void | Promise<void>,
-): Promise<void> {
-  const waiting: OwnStatus[] = [], reasons = new Set<string>();
-  let device = 0;
-  const flush = async () => {
-    const files = waiting.splice(0), inos = files.map(({ ino }) => ino);
-    if (files.length === 0) return;
-    const { judged, failure } = await askSafety(context, files[0].path, inos);
-    if (failure) reasons.add(failure.message);
-    for (const own of files) await tell({ ...own, safety: "unknown", ...judged.get(own.ino) });
-  };
-  const use: Walk["use"] = async (file, info) => {
-    // Each volume has its own agent, and its own inode numbers.
-    if (waiting.length === MOST_INODES || device !== info.device) await flush();
-    device = info.device;
-    waiting.push(await statusOf(file, info));
-  };
-  await visitAll({ report: context, recursive: true, slots: new Slots(1), use }, paths);
-  await flush();
-  for (const reason of reasons) context.note(`copies are not known: ${reason}`);
-}
+import { fileLines, safetyRows } from "./file_lines.ts";
+import type { Report } from "./report.ts";
+import { urlOf } from "./server_url.ts";
+import { eachStatus, type JudgedStatus } from "../../archive/host/client/user_file_status.ts";
 
 function print(report: Report, file: JudgedStatus): void {
   const { copies, safety, path } = file;
@@ -57,8 +16,8 @@ export const status = (report: Report, paths: readonly string[]): Promise<void> 
   eachStatus(report, paths, (file) => print(report, file));
 
 export async function remoteStatus(report: Report, paths: readonly string[], server: string) {
-  const { RemoteArchive } = await import("./remote.ts");
-  for await (const file of new RemoteArchive(server).states(paths)) {
+  const { RemoteArchive } = await import("../../archive/host/client/http_client.ts");
+  for await (const file of new RemoteArchive(urlOf(server)).states(paths)) {
     if ("error" in file) report.problem(`${file.path}: ${file.error}`);
     else print(report, file);
   }

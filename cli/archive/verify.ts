@@ -1,17 +1,17 @@
 /** `scoutfs archive verify`. */
 
-import { SIZE_ONLY } from "../../archive/verify/mend.ts";
-import { verify } from "../../archive/verify/verify.ts";
-import { type FileFinding, verifyOnline } from "../../archive/verify/verify_online.ts";
-import { REPAIR_ADVICE } from "../../archive/state/damage.ts";
-import { type Archive, openArchive } from "../../archive/state/home.ts";
+import { SIZE_ONLY } from "../../archive/upkeep/verify/mend.ts";
+import { verify } from "../../archive/upkeep/verify/verify.ts";
+import { type FileFinding, verifyOnline } from "../../archive/upkeep/verify/verify_online.ts";
+import { REPAIR_ADVICE } from "../../archive/stored/state/damage.ts";
+import { type Archive, openArchive } from "../../archive/stored/state/home.ts";
 import { ROOT_INO } from "../../format/constants.ts";
 import { jsonText } from "../../format/text.ts";
-import { envOf, type HostEnv } from "./env.ts";
-import { namedInodes, shownPath } from "./paths.ts";
+import { envOf, type HostEnv } from "../../archive/host/env.ts";
+import { namedInodes, shownPath } from "../../archive/host/paths.ts";
 import type { DryRun, Report } from "./report.ts";
-import { noteDropped } from "../../archive/restore/dropped.ts";
-import { DROPPED_ADVICE, droppedText } from "../../archive/state/dropped.ts";
+import { noteDropped } from "../../archive/transfer/restore/dropped.ts";
+import { DROPPED_ADVICE, droppedText } from "../../archive/stored/state/dropped.ts";
 
 interface VerifyOptions extends DryRun {
   readonly online?: boolean;

@@ -1,9 +1,9 @@
 /** How `status` and `top` print the writers that are held back. */
 
-import type { WriterStatus } from "../../archive/agent/writers.ts";
+import type { WriterStatus } from "../../archive/service/status/writers.ts";
 import { jsonText } from "../../format/text.ts";
-import type { HostEnv } from "./env.ts";
-import { shownPath } from "./paths.ts";
+import type { HostEnv } from "../../archive/host/env.ts";
+import { shownPath } from "../../archive/host/paths.ts";
 import { counted, durationText } from "./progress.ts";
 
 /** A shorter wait is a pause that slows its writer down. */

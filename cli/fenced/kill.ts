@@ -5,8 +5,8 @@
 
 import { EBUSY, ESRCH } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { stateDir } from "../../fs/sys/host_dirs.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
-import { stateDir } from "../mount/paths.ts";
 import { pauseUntil } from "../../fs/sys/pause.ts";
 import { UsageError } from "../terminal/command.ts";
 

@@ -8,6 +8,7 @@ import { EINVAL, EIO, EROFS } from "../../format/errno.ts";
 import type { SuperBlock } from "../../format/super.ts";
 import { evidenceOfUse, runningMounts } from "../../fs/check/in_use.ts";
 import { DeviceError, FsError } from "../../fs/io/errors.ts";
+import { stateDir } from "../../fs/sys/host_dirs.ts";
 import { findSignature, type Signature } from "../../fs/volume/signatures.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
@@ -15,7 +16,6 @@ import { readRawSuper, readSuperBlock } from "../../fs/volume/open.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
 import { readEnded } from "../../net/ended_mounts.ts";
 import { MountedClientsReader } from "../../net/store/mounted_clients.ts";
-import { stateDir } from "../mount/paths.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
 

@@ -7,8 +7,8 @@
  */
 
 import { hasConnection } from "../../fs/fuse/abort.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { readJsonFiles, removeIfThere, writeJsonFile } from "../../fs/sys/json_files.ts";
-import { runtimeDir } from "./paths.ts";
 
 interface Source {
   /** MAJOR:MINOR */

@@ -18,6 +18,7 @@ import {
   probeExclusive,
 } from "../../fs/sys/device.ts";
 import { deviceNumber } from "../../fs/sys/device_number.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { closeFd } from "../../fs/sys/libc.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { udpSocket } from "../../fs/sys/sockets.ts";
@@ -32,7 +33,6 @@ import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { keptByDeadMounts } from "./dead_mounts.ts";
 import { ownSlot } from "./own_slot.ts";
-import { runtimeDir } from "./paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { openWhenFree } from "./record.ts";
 

@@ -10,6 +10,7 @@ import { checkFuse, checkMountable, isDead, ownMountAt } from "../../fs/fuse/mou
 import { recordAt } from "../../fs/live/mount_records.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
+import { runtimeDir, stateDir } from "../../fs/sys/host_dirs.ts";
 import { readSuperBlock } from "../../fs/volume/open.ts";
 import { FenceDirectory } from "../../net/fencing/agents.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
@@ -18,7 +19,7 @@ import { checkNotLed, findOwnSlot, hasOneSlot, openGuarded } from "./guard.ts";
 import { keyFilePath, readKeys } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import { ownSlot } from "./own_slot.ts";
-import { checkNotCovered, runtimeDir, stateDir } from "./paths.ts";
+import { checkNotCovered } from "./paths.ts";
 import { sweepDead } from "./record.ts";
 import { joining, newRid, refuseReserved, Registration, sharedDisk } from "./registration.ts";
 import { type MountEvents, type MountParams, RunningMount } from "./running.ts";

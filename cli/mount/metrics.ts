@@ -6,7 +6,7 @@
 
 import { Counter, Gauge, Registry } from "prom-client";
 import { DAMAGE_KINDS } from "../../format/damage_record.ts";
-import { listenForScrapes } from "../daemon/metrics.ts";
+import { listenForScrapes } from "../../fs/sys/metrics_endpoint.ts";
 import { type Scrape, STATE_HELP, type StateName } from "./state.ts";
 
 /** What only grows while mounted, of the state. */

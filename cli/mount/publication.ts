@@ -4,6 +4,7 @@
  */
 
 import type { MountOptions } from "../../fs/engine/options.ts";
+import { runtimeDir, stateDir } from "../../fs/sys/host_dirs.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { type NodeRecord, removeNodeRecord, writeNodeRecord } from "./node_record.ts";
 import { printable } from "../../format/text.ts";
@@ -14,7 +15,6 @@ import { deviceNumber } from "../../fs/sys/device_number.ts";
 import type { Guarded } from "./guard.ts";
 import { ownSlot } from "./own_slot.ts";
 import { rememberMount } from "./last_mounts.ts";
-import { runtimeDir, stateDir } from "./paths.ts";
 import { removeControlTree, removeRecord, safeguardsOf, writeRecord } from "./record.ts";
 import { type MountRecord, type Phase, pidNamespace } from "../../fs/live/mount_records.ts";
 import type { Scrape } from "./state.ts";

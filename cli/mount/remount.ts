@@ -10,11 +10,11 @@ import { liveOption, liveOptionNames, parseMountOptions } from "../../fs/engine/
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { LiveMount } from "../../fs/live/mount.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { libc, sysError } from "../../fs/sys/libc.ts";
 import { runTool } from "../../fs/sys/programs.ts";
 import { liveMount } from "../terminal/live.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
-import { runtimeDir } from "./paths.ts";
 import { safeguardsOf } from "./record.ts";
 import { recordAt, scoutfsAt } from "../../fs/live/mount_records.ts";
 

@@ -13,6 +13,7 @@ import { EINTR } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { runningMounts } from "../../fs/check/in_use.ts";
 import { cacheSizes, defaultCacheBytes } from "../../fs/engine/cache_sizes.ts";
+import { runtimeDir, stateDir } from "../../fs/sys/host_dirs.ts";
 import { usableMemory } from "../../fs/sys/host_memory.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
 import { Counters } from "../../fs/io/counters.ts";
@@ -30,7 +31,6 @@ import { type Guarded, hasOneSlot, pruneRecords, warnOfFenceCommand } from "./gu
 import { describeKeys, watchKeys } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import type { ToMain } from "./messages.ts";
-import { runtimeDir, stateDir } from "./paths.ts";
 import { noteForRestart } from "./restart_note.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { Publication } from "./publication.ts";

@@ -3,11 +3,11 @@
 import { ENOENT } from "../../format/errno.ts";
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { mountAt } from "../../fs/sys/mount_table.ts";
 import { resolvePath } from "../../fs/sys/paths.ts";
 import { liveMount } from "../terminal/live.ts";
 import { controlDir, serverState } from "./control_tree.ts";
-import { runtimeDir } from "./paths.ts";
 import { liveRecords, type MountRecord, placesOf, recordAt } from "../../fs/live/mount_records.ts";
 
 export interface Sample {

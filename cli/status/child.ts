@@ -11,7 +11,7 @@ import { EIO } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { printLine } from "../terminal/output.ts";
-import { selfArgs } from "../terminal/self.ts";
+import { selfArgs } from "../../fs/sys/self.ts";
 import { damageOf, type Found, gather } from "./gather.ts";
 import { type BlindStatus, blindStatus, type Facts, type Status, statusOf } from "./verdict.ts";
 

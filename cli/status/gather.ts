@@ -8,6 +8,7 @@ import { type ModuleMount, moduleMountAt, moduleMounts } from "../../fs/live/mod
 import { allRecords, recordAt } from "../../fs/live/mount_records.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { isRunning, readFile } from "../../fs/sys/host_record.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { SystemReactor } from "../../fs/sys/reactor.ts";
@@ -21,7 +22,6 @@ import { readKeys } from "../mount/key_file.ts";
 import { recentRefusals } from "../mount/key_refusals.ts";
 import { guardedNetwork } from "../mount/network.ts";
 import { type NodeRecord, nodeRecords } from "../mount/node_record.ts";
-import { runtimeDir } from "../mount/paths.ts";
 import { type KnownDamage, knownDamage } from "./damage.ts";
 import type { Facts, LocalMount } from "./verdict.ts";
 

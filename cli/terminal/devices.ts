@@ -5,10 +5,10 @@ import { ridText } from "../../format/mount_name.ts";
 import { DeviceError, FsError } from "../../fs/io/errors.ts";
 import type { SharedDisk } from "../../fs/io/shared_disk.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
+import { stateDir } from "../../fs/sys/host_dirs.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
 import { scsiDiskOf } from "../../fs/sys/scsi.ts";
 import { admitHost, stateOf } from "../../net/fencing/reservations.ts";
-import { stateDir } from "../mount/paths.ts";
 
 /** A read-only block device can be opened for writing, and then fails writes with EPERM. */
 export function refuseReadOnly(device: BlockDevice): void {

@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { setTimeout as pause } from "node:timers/promises";
-import { pouringSpeed } from "../archive/tape/pouring.ts";
+import { pouringSpeed } from "../archive/stored/targets/tape/pouring.ts";
 import { startS3 } from "../helpers/s3_servers.ts";
 import { must, serve, tmpfs } from "./beds.ts";
 import { longLine } from "./long_line.ts";

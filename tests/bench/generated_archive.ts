@@ -12,13 +12,17 @@ import { dirname } from "node:path";
 import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { bytesOfText } from "../../format/text.ts";
 import type { WholeInode } from "../../fs/live/volume.ts";
-import { type PointHead, POINTS, segmentKey } from "../../archive/catalog/documents.ts";
-import { InodeSet } from "../../archive/catalog/inode_set.ts";
-import { encodeDocument, encodeSegment, type Segment } from "../../archive/catalog/objects.ts";
-import { packKey } from "../../archive/pack/manifest.ts";
-import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "../../archive/state/home.ts";
-import { ensure } from "../../archive/state/inodes.ts";
-import { packTag } from "../../archive/state/stamp.ts";
+import { type PointHead, POINTS, segmentKey } from "../../archive/stored/catalog/documents.ts";
+import { InodeSet } from "../../archive/stored/catalog/inode_set.ts";
+import {
+  encodeDocument,
+  encodeSegment,
+  type Segment,
+} from "../../archive/stored/catalog/objects.ts";
+import { packKey } from "../../archive/stored/pack/manifest.ts";
+import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "../../archive/stored/state/home.ts";
+import { ensure } from "../../archive/stored/state/inodes.ts";
+import { packTag } from "../../archive/stored/state/stamp.ts";
 
 export interface Shape {
   readonly files: number;

@@ -9,8 +9,8 @@
 import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
 import { Monitor } from "../../archive/base/monitor.ts";
-import { openArchive } from "../../archive/state/home.ts";
-import { openEnv } from "../../cli/archive/env.ts";
+import { openArchive } from "../../archive/stored/state/home.ts";
+import { openEnv } from "../../archive/host/env.ts";
 import { ensurePackages } from "../setup.ts";
 import { folder, freePort, must, ROOT, serve, tmpfs } from "./beds.ts";
 import { generate, generatedPath, type Shape, TOP_DIRECTORIES } from "./generated_archive.ts";

@@ -4,10 +4,15 @@
  */
 
 import assert from "node:assert/strict";
-import { inThreads } from "../../archive/targets/hashing/hashers.ts";
+import { inThreads } from "../../archive/stored/targets/hashing/hashers.ts";
 import { libc } from "../../fs/sys/libc.ts";
-import { backlogSpeed, fiveCartridges, loadsOf, recall } from "../archive/tape/scenes.ts";
-import { MIB, TapeSite } from "../archive/tape/site.ts";
+import {
+  backlogSpeed,
+  fiveCartridges,
+  loadsOf,
+  recall,
+} from "../archive/stored/targets/tape/scenes.ts";
+import { MIB, TapeSite } from "../archive/stored/targets/tape/site.ts";
 
 type PrintRow = (work: string, seconds: number, result: string) => void;
 

@@ -224,7 +224,7 @@ Deno.test("an error that nobody catches is printed, also while threads hash", as
   for (const failure of ['throw new Error("stray")', 'Promise.reject(new Error("stray"))']) {
     const script = `
       import { inThreads } from "${
-      import.meta.resolve("../../archive/targets/hashing/hashers.ts")
+      import.meta.resolve("../../archive/stored/targets/hashing/hashers.ts")
     }";
       import { exitOnUncaughtErrors } from "${
       import.meta.resolve("../../cli/archive/uncaught.ts")

@@ -15,7 +15,7 @@ import { Buffer } from "node:buffer";
 import { createCipheriv, randomBytes, randomInt } from "node:crypto";
 import { open, readdir, readFile, rename } from "node:fs/promises";
 import { setTimeout as pause } from "node:timers/promises";
-import { packOfKey } from "../../archive/pack/manifest.ts";
+import { packOfKey } from "../../archive/stored/pack/manifest.ts";
 import { openFile } from "../../fs/live/file.ts";
 import { O_RDWR } from "../../fs/sys/libc.ts";
 import { HostAgent } from "../helpers/host_agents.ts";

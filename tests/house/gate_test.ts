@@ -8,19 +8,22 @@ const sources = ["archive", "cli"].flatMap((dir) => filesBelow(dir, ".ts"));
 const naming = (pattern: RegExp) => sources.filter((file) => pattern.test(textOf(file)));
 
 Deno.test("outside the targets themselves, only the gate can remove", () => {
-  assert.deepEqual(naming(/\bRemovableTarget\b/).filter((f) => !f.startsWith("archive/targets/")), [
-    "archive/base/elsewhere.ts",
-    "archive/base/target.ts",
-    "archive/catalog/retract.ts",
-    "archive/reclaim/gate.ts",
-  ]);
+  assert.deepEqual(
+    naming(/\bRemovableTarget\b/).filter((f) => !f.startsWith("archive/stored/targets/")),
+    [
+      "archive/base/elsewhere.ts",
+      "archive/base/target.ts",
+      "archive/stored/catalog/retract.ts",
+      "archive/upkeep/reclaim/gate.ts",
+    ],
+  );
   const [target] = /^export interface Target .*?^}/ms.exec(textOf("archive/base/target.ts"))!;
   assert.doesNotMatch(target, /remove\(/);
 });
 
 Deno.test("only those who store the head of a point take it back", () => {
   assert.deepEqual(naming(/retractHead\(/), [
-    "archive/catalog/merge.ts",
-    "archive/points/fence.ts",
+    "archive/stored/catalog/merge.ts",
+    "archive/stored/points/fence.ts",
   ]);
 });

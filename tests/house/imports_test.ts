@@ -10,11 +10,24 @@ import { circles, importsOf, sourceImports } from "./imports.ts";
 const TREES = ["format/", "fs/io/", "fs/trees/"];
 const ENGINE = [...TREES, "fs/engine/"];
 const VOLUME = [...TREES, "fs/volume/"];
-/** The folders of the archive that are named, and what all of them may import. */
-const archive = (...folders: string[]) =>
-  ["format/", "fs/io/", "fs/live/"].concat(folders.map((folder) => `archive/${folder}/`));
-const FORMATS = ["policy", "base", "pack", "catalog"];
-const DATA = [...FORMATS, "state", "copies", "index", "read", "space", "stage"];
+/** The parts of the archive that are named, and what all of them may import. */
+const archive = (...parts: string[]) =>
+  ["format/", "fs/io/", "fs/live/", "archive/base/"].concat(parts.map((part) => `archive/${part}`));
+const stored = (...folders: string[]) => archive(...folders.map((folder) => `stored/${folder}/`));
+/** All of `stored/` but the targets and sources, which are known by their interfaces. */
+const RECORDS = stored("pack", "catalog", "state", "copies", "index");
+const POINTS = "archive/stored/points/";
+const transfer = (
+  ...folders: string[]
+) => [...RECORDS, "archive/transfer/agent.ts", ...folders.map((f) => `archive/transfer/${f}/`)];
+const STAGING = ["read", "space", "stage"];
+const UPKEEP = [
+  ...transfer(...STAGING, "copy", "history", "plan", "restore"),
+  POINTS,
+  "archive/upkeep/live_set.ts",
+];
+const WORK = [...RECORDS, POINTS, ...archive("transfer/", "upkeep/")];
+const HOST = [...archive("stored/", "transfer/", "upkeep/", "service/", "agent/"), "fs/sys/"];
 const MAY_IMPORT: Record<string, string[]> = {
   "format/": [],
   "fs/io/": ["format/"],
@@ -31,45 +44,41 @@ const MAY_IMPORT: Record<string, string[]> = {
   "fs/check/": VOLUME,
   "fs/repair/": [...VOLUME, "fs/check/"],
   "net/": TREES,
-  "archive/policy/": archive(),
-  "archive/base/": archive("policy"),
-  "archive/pack/": archive("policy", "base"),
-  "archive/targets/": [...archive("policy", "base", "pack"), "fs/sys/"],
-  "archive/sources/": [...archive("policy", "base", "pack", "targets"), "fs/sys/"],
-  "archive/catalog/": archive("policy", "base", "pack"),
-  "archive/state/": archive(...FORMATS),
-  "archive/copies/": archive(...FORMATS, "state"),
-  "archive/index/": archive(...FORMATS, "state", "copies"),
-  "archive/read/": archive(...FORMATS, "state", "copies", "index"),
-  "archive/space/": archive(...FORMATS, "state", "copies", "read"),
-  "archive/stage/": archive(...FORMATS, "state", "copies", "read", "space"),
-  "archive/points/": archive(...FORMATS, "state", "index"),
-  "archive/nodes/": archive(...DATA),
-  "archive/copy/": archive(...DATA, "nodes"),
-  "archive/restore/": archive(...DATA, "points"),
-  "archive/export/": [...archive(...DATA, "restore"), "fs/sys/"],
-  "archive/past/": archive(...DATA, "restore"),
-  "archive/import/": archive(...DATA, "restore"),
-  "archive/query/": archive(...DATA, "restore"),
-  "archive/requests/": archive(...DATA, "nodes", "query"),
-  "archive/verify/": archive(...DATA, "points", "copy", "restore"),
-  "archive/reclaim/": archive(...DATA, "points", "copy", "restore", "verify"),
-  "archive/agent/": archive(
-    ...DATA,
-    "points",
-    "nodes",
-    "copy",
-    "restore",
-    "import",
-    "verify",
-    "reclaim",
-    "query",
-    "requests",
-  ),
-  "archive/serve/": archive(...DATA, "query", "requests", "agent"),
+  "archive/base/policy/": ["format/", "fs/io/", "fs/live/"],
+  "archive/base/": archive(),
+  "archive/stored/pack/": archive(),
+  "archive/stored/targets/": [...stored("pack"), "fs/sys/"],
+  "archive/stored/sources/": [...stored("pack", "targets"), "fs/sys/"],
+  "archive/stored/catalog/": stored("pack"),
+  "archive/stored/state/": stored("pack", "catalog"),
+  "archive/stored/copies/": stored("pack", "catalog", "state"),
+  "archive/stored/index/": RECORDS,
+  "archive/stored/points/": stored("pack", "catalog", "state", "index"),
+  "archive/transfer/agent.ts": RECORDS,
+  "archive/transfer/read/": transfer(),
+  "archive/transfer/history/": [...transfer("read"), POINTS],
+  "archive/transfer/plan/": transfer("history"),
+  "archive/transfer/export/": [...transfer("read", "history", "plan"), "fs/sys/"],
+  "archive/transfer/past/": transfer("read", "history"),
+  "archive/transfer/space/": transfer("read"),
+  "archive/transfer/stage/": transfer("read", "space"),
+  "archive/transfer/nodes/": transfer(...STAGING),
+  "archive/transfer/copy/": transfer(...STAGING, "nodes"),
+  "archive/transfer/build/": transfer("history", "stage"),
+  "archive/transfer/restore/": transfer("read", "history", "plan", "build"),
+  "archive/transfer/import/": transfer("read", "history", "build"),
+  "archive/upkeep/live_set.ts": [...RECORDS, POINTS],
+  "archive/upkeep/verify/": UPKEEP,
+  "archive/upkeep/reclaim/": [...UPKEEP, "archive/upkeep/verify/"],
+  "archive/service/query/": transfer(...STAGING, "history"),
+  "archive/service/requests/": [...transfer(...STAGING, "nodes"), "archive/service/query/"],
+  "archive/service/status/": [...WORK, ...archive("service/query/", "service/requests/")],
+  "archive/service/serve/": [...transfer(...STAGING), "archive/service/"],
+  "archive/agent/": [...WORK, "archive/service/"],
+  "archive/host/": [...HOST, "fs/fuse/mount.ts"],
   "cli/": ["format/", "fs/", "net/", "archive/", "mod.ts"],
   "packaging/": ["cli/"],
-  "mod.ts": ["format/", "fs/", "cli/archive/library.ts"],
+  "mod.ts": ["format/", "fs/", "archive/host/client/library.ts"],
   "scoutfs.ts": ["cli/"],
 };
 
@@ -96,6 +105,13 @@ Deno.test("files import only what their room may know", () => {
   const imports = sourceImports();
   assert.ok(imports.size > 200, "the sources were found");
   assert.deepEqual(forbidden(imports), []);
+});
+
+Deno.test("the library loads no command, by any chain of imports", () => {
+  const imports = sourceImports(), loaded = new Set(["mod.ts"]);
+  for (const file of loaded) for (const next of imports.get(file) ?? []) loaded.add(next);
+  assert.ok(loaded.has("archive/host/env.ts"), "the archive was reached");
+  assert.deepEqual([...loaded].filter((file) => file.startsWith("cli/")), []);
 });
 
 Deno.test("no files import each other in a circle", () => {

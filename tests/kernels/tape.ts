@@ -175,7 +175,7 @@ async function trial(dir: string): Promise<void> {
   for (const name of ["mtx", "mt-st", "sg_raw", "sg_reset", "tar", "setpriv"]) {
     system.addProgram(sh(`command -v ${name}`).trim());
   }
-  for (const file of [SUITE, RESET, "tests/archive/targets/suite.ts"]) {
+  for (const file of [SUITE, RESET, "tests/archive/stored/targets/suite.ts"]) {
     const text = Deno.readTextFileSync(new URL(`../../${file}`, import.meta.url));
     system.addScript(`${system.program}/dist/${file}`, text);
   }

@@ -6,11 +6,11 @@
 import { spawnSync } from "node:child_process";
 import { Monitor } from "../../archive/base/monitor.ts";
 import { sourceOf } from "../../archive/base/target.ts";
-import { openTarget } from "../../archive/targets/open.ts";
-import { DirectorySpool } from "../../archive/targets/spool.ts";
-import { StDrive } from "../../archive/targets/tape/st.ts";
-import { readConfig } from "../../cli/archive/env.ts";
-import { systemWallClock } from "../../cli/archive/wall_clock.ts";
+import { openTarget } from "../../archive/stored/targets/open.ts";
+import { DirectorySpool } from "../../archive/stored/targets/spool.ts";
+import { StDrive } from "../../archive/stored/targets/tape/st.ts";
+import { readConfig } from "../../archive/host/env.ts";
+import { systemWallClock } from "../../archive/host/wall_clock.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 
 const [config, key, command, ending] = Deno.args, { open } = StDrive.prototype;

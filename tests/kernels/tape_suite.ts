@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { inFlight } from "../../archive/base/in_flight.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
-import { openTarget } from "../../archive/targets/open.ts";
-import { DirectorySpool } from "../../archive/targets/spool.ts";
-import { readConfig } from "../../cli/archive/env.ts";
-import { systemWallClock } from "../../cli/archive/wall_clock.ts";
+import { openTarget } from "../../archive/stored/targets/open.ts";
+import { DirectorySpool } from "../../archive/stored/targets/spool.ts";
+import { readConfig } from "../../archive/host/env.ts";
+import { systemWallClock } from "../../archive/host/wall_clock.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
-import { targetSuite } from "../archive/targets/suite.ts";
+import { targetSuite } from "../archive/stored/targets/suite.ts";
 
 const { targets: [[name, settings]], spool } = readConfig(Deno.args[0]);
 const clock = systemWallClock(new AbortController().signal);

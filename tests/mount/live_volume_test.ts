@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
-import { CutReader, wholeCut } from "../../archive/read/cuts.ts";
+import { CutReader, wholeCut } from "../../archive/transfer/read/cuts.ts";
 import * as A from "../../format/acl.ts";
 import * as E from "../../format/errno.ts";
 import * as L from "../../format/linux.ts";

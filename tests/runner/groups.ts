@@ -7,8 +7,9 @@ import { dirname } from "node:path";
 
 /** Folders below `tests/`, with theirs, that have many short files. */
 const SHARING = [
-  ...["agent", "catalog", "copy", "encoding", "import", "index", "nodes", "query", "reclaim"]
-    .map((folder) => `archive/${folder}/`),
+  ...["agent", "service/query", "upkeep/reclaim"].map((folder) => `archive/${folder}/`),
+  ...["catalog", "index", "targets/encoding"].map((folder) => `archive/stored/${folder}/`),
+  ...["copy", "import", "nodes"].map((folder) => `archive/transfer/${folder}/`),
   ...["background", "check", "engine", "fuse", "io", "ioctl", "live", "ops"]
     .map((folder) => `fs/${folder}/`),
   "format/",

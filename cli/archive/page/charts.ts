@@ -1,8 +1,8 @@
 /** The charts of the report, as the data and layouts that Plotly draws in the browser. */
 
-import { DAY_MS } from "../../../archive/policy/units.ts";
-import type { Usage } from "../../../archive/query/question.ts";
-import type { Tile } from "../../../archive/query/report/treemap.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
+import type { Usage } from "../../../archive/service/query/question.ts";
+import type { Tile } from "../../../archive/service/query/report/treemap.ts";
 import { escapedText } from "./markup.ts";
 import { filesText, shareText, sizeText } from "./words.ts";
 

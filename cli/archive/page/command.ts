@@ -6,17 +6,17 @@
  */
 
 import { dirname } from "node:path";
-import { archiveStatus } from "../../../archive/agent/status.ts";
-import { figuresOf } from "../../../archive/query/report/figures.ts";
-import { openArchive } from "../../../archive/state/home.ts";
-import { errnoOfCall } from "../../../archive/targets/disk_file.ts";
+import { archiveStatus } from "../../../archive/service/status/status.ts";
+import { figuresOf } from "../../../archive/service/query/report/figures.ts";
+import { openArchive } from "../../../archive/stored/state/home.ts";
+import { errnoOfCall } from "../../../archive/stored/targets/disk_file.ts";
 import { EINVAL, ENOENT, strerror } from "../../../format/errno.ts";
 import { bytesOfText, jsonText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { exists, removeFile, renameFile, resolvePath, runtimePath } from "../../../fs/sys/paths.ts";
 import { UsageError } from "../../terminal/command.ts";
 import { accountName } from "../accounts.ts";
-import { envOf } from "../env.ts";
+import { envOf } from "../../../archive/host/env.ts";
 import { OutputFile } from "../output_file.ts";
 import type { Report } from "../report.ts";
 import { localTime } from "../times.ts";

@@ -1,8 +1,8 @@
 /** The parts of the report that come from `status`: problems, targets, cartridges and rehearsals. */
 
-import type { ArchiveStatus } from "../../../archive/agent/status.ts";
-import { type Level, verdictOf } from "../../../archive/agent/verdict.ts";
-import type { MediumStatus } from "../../../archive/copies/health.ts";
+import type { ArchiveStatus } from "../../../archive/service/status/status.ts";
+import { type Level, verdictOf } from "../../../archive/service/status/verdict.ts";
+import type { MediumStatus } from "../../../archive/stored/copies/health.ts";
 import { sampleText } from "../rehearsals.ts";
 import { type Markup, markup } from "./markup.ts";
 import { countText, dayText, minuteText, sizeText } from "./words.ts";

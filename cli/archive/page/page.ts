@@ -7,11 +7,11 @@
 
 import { createHash } from "node:crypto";
 import plotly from "plotly.js-dist-min" with { type: "text" };
-import type { ArchiveStatus } from "../../../archive/agent/status.ts";
-import { DAY_MS } from "../../../archive/policy/units.ts";
-import type { Usage } from "../../../archive/query/question.ts";
-import type { Figures } from "../../../archive/query/report/figures.ts";
-import type { TreeSample } from "../../../archive/state/home_values.ts";
+import type { ArchiveStatus } from "../../../archive/service/status/status.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
+import type { Usage } from "../../../archive/service/query/question.ts";
+import type { Figures } from "../../../archive/service/query/report/figures.ts";
+import type { TreeSample } from "../../../archive/stored/state/home_values.ts";
 import { localTime } from "../times.ts";
 import {
   type Chart,

@@ -1,15 +1,15 @@
 /** `stage_per_day` as the volume counts it, for processes that come and go. */
 
 import assert from "node:assert/strict";
-import type { Verdict } from "../../../archive/policy/policy.ts";
-import { DAY_MS } from "../../../archive/policy/units.ts";
-import { Allowances } from "../../../archive/stage/allowances.ts";
-import { openArchive } from "../../../archive/state/home.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
+import type { Verdict } from "../../../archive/base/policy/policy.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
+import { Allowances } from "../../../archive/transfer/read/allowances.ts";
+import { openArchive } from "../../../archive/stored/state/home.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { EDQUOT } from "../../../format/errno.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
-import { Cluster } from "../nodes/cluster.ts";
+import { Cluster } from "../transfer/nodes/cluster.ts";
 import { readAll, readAt } from "./readers.ts";
 import { Rig } from "./rig.ts";
 

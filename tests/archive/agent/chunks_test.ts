@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { tableRange } from "../../../archive/pack/chunks.ts";
-import type { Policy, Rule } from "../../../archive/policy/policy.ts";
-import { type FileFinding, verifyOnline } from "../../../archive/verify/verify_online.ts";
-import { restore } from "../../../archive/restore/restore.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
-import { FOREVER, PINS } from "../../../archive/state/queues.ts";
+import { tableRange } from "../../../archive/stored/pack/chunks.ts";
+import type { Policy, Rule } from "../../../archive/base/policy/policy.ts";
+import { type FileFinding, verifyOnline } from "../../../archive/upkeep/verify/verify_online.ts";
+import { restore } from "../../../archive/transfer/restore/restore.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
+import { FOREVER, PINS } from "../../../archive/stored/state/queues.ts";
 import { EIO } from "../../../format/errno.ts";
 import { BLOCK, offlineBlocks, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";

@@ -1,12 +1,12 @@
 /** The keeper's search for files to free, beside a mount that goes on writing. */
 
 import assert from "node:assert/strict";
+import { agentOf } from "../../../archive/transfer/agent.ts";
 import { WRITERS_PREFIX } from "../../../format/archive_space.ts";
 import { Forecaster } from "../../../archive/agent/forecaster.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
-import type { Member } from "../../../archive/nodes/member.ts";
-import { Pressure } from "../../../archive/space/pressure.ts";
-import { readSpaceState } from "../../../archive/state/space.ts";
+import type { Member } from "../../../archive/transfer/nodes/member.ts";
+import { Pressure } from "../../../archive/transfer/space/pressure.ts";
+import { readSpaceState } from "../../../archive/stored/state/space.ts";
 import { Rig } from "./rig.ts";
 
 for (const isFinished of [true, false]) {

@@ -1,12 +1,12 @@
 /** An agent without work makes few calls, also on a mount that answers oddly. */
 
 import assert from "node:assert/strict";
+import { agentOf } from "../../../archive/transfer/agent.ts";
 import { EEXIST } from "../../../format/errno.ts";
-import { Stager } from "../../../archive/stage/stager.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
+import { Stager } from "../../../archive/transfer/stage/stager.ts";
 import { runAgent } from "../../../archive/agent/agent.ts";
-import { openArchive } from "../../../archive/state/home.ts";
-import { ensure } from "../../../archive/state/inodes.ts";
+import { openArchive } from "../../../archive/stored/state/home.ts";
+import { ensure } from "../../../archive/stored/state/inodes.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { KILLED } from "../model/site.ts";
 import { Rig } from "./rig.ts";

@@ -1,13 +1,13 @@
 /** The invariants of the archive's cycle (docs/developers/architecture.md), each against what would break it. */
 
 import assert from "node:assert/strict";
-import { contentsOf } from "../../../archive/pack/editions.ts";
+import { contentsOf } from "../../../archive/stored/pack/editions.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runOnce } from "../../../archive/agent/agent.ts";
 import { releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
-import { openArchive } from "../../../archive/state/home.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
-import { newestStamp } from "../../../archive/state/stamp.ts";
+import { openArchive } from "../../../archive/stored/state/home.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
+import { newestStamp } from "../../../archive/stored/state/stamp.ts";
 import { onlineBlocks } from "../model/disk.ts";
 import { KILLED, rule } from "../model/site.ts";
 import { STEP_STRIDE } from "../../helpers/long.ts";

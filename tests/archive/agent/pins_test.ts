@@ -1,18 +1,18 @@
 /** Pins on a model volume: what they keep online, what they stage, and what that costs. */
 
 import assert from "node:assert/strict";
+import { agentOf } from "../../../archive/transfer/agent.ts";
 import { EIO } from "../../../format/errno.ts";
 import { S_IFDIR } from "../../../format/linux.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
-import { listPins, pin, unpin } from "../../../archive/agent/pins.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
-import { followPins } from "../../../archive/stage/pinned.ts";
-import { releaseBatch, releasePass } from "../../../archive/space/release.ts";
-import { survey } from "../../../archive/copies/survey.ts";
-import { DAY_MS } from "../../../archive/policy/units.ts";
-import { HELD, TO_STAGE } from "../../../archive/state/queues.ts";
+import { listPins, pin, unpin } from "../../../archive/service/requests/pins.ts";
+import { followPins } from "../../../archive/transfer/stage/pinned.ts";
+import { releaseBatch, releasePass } from "../../../archive/transfer/space/release.ts";
+import { survey } from "../../../archive/stored/copies/survey.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
+import { HELD, TO_STAGE } from "../../../archive/stored/state/queues.ts";
 import { rule } from "../model/site.ts";
-import { Cluster } from "../nodes/cluster.ts";
+import { Cluster } from "../transfer/nodes/cluster.ts";
 import { Rig } from "./rig.ts";
 
 const RELEASE_ALL = { above: 0, downTo: 0 };

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { stageFiles } from "../../../archive/agent/commands.ts";
-import type { Rule } from "../../../archive/policy/policy.ts";
-import { DAY_MS } from "../../../archive/policy/units.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
+import type { Rule } from "../../../archive/base/policy/policy.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { EDQUOT, ENODATA } from "../../../format/errno.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";

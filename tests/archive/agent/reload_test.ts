@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import type { ArchiveEnv, Configured } from "../../../archive/base/env.ts";
 import { Monitor } from "../../../archive/base/monitor.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
-import { releaseOldest, releasePass } from "../../../archive/space/release.ts";
-import type { Policy } from "../../../archive/policy/policy.ts";
-import { FOREVER } from "../../../archive/state/queues.ts";
+import { agentOf } from "../../../archive/transfer/agent.ts";
+import { releaseOldest, releasePass } from "../../../archive/transfer/space/release.ts";
+import type { Policy } from "../../../archive/base/policy/policy.ts";
+import { FOREVER } from "../../../archive/stored/state/queues.ts";
 import { rule } from "../model/site.ts";
-import { Cluster } from "../nodes/cluster.ts";
+import { Cluster } from "../transfer/nodes/cluster.ts";
 import { Rig } from "./rig.ts";
 
 const onlyOn = (name: string): Partial<Policy> => (

@@ -1,10 +1,10 @@
 /** One table of unsafe states, against all that reports on a file or relies on its copies. */
 
 import assert from "node:assert/strict";
-import { archiveStatus, fileStatuses } from "../../../archive/agent/status.ts";
-import { verdictOf } from "../../../archive/agent/verdict.ts";
+import { archiveStatus, fileStatuses } from "../../../archive/service/status/status.ts";
+import { verdictOf } from "../../../archive/service/status/verdict.ts";
 import { TargetError } from "../../../archive/base/errors.ts";
-import { verify } from "../../../archive/verify/verify.ts";
+import { verify } from "../../../archive/upkeep/verify/verify.ts";
 import { rule } from "../model/site.ts";
 import { Rig } from "./rig.ts";
 

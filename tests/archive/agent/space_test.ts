@@ -1,22 +1,22 @@
 /** The keeper and the mounts' throttle together, on a model volume that its writers outrun. */
 
 import assert from "node:assert/strict";
+import { agentOf } from "../../../archive/transfer/agent.ts";
 import { EINTR, ENOSPC } from "../../../format/errno.ts";
-import { archiveStatus } from "../../../archive/agent/status.ts";
-import { verdictOf } from "../../../archive/agent/verdict.ts";
+import { archiveStatus } from "../../../archive/service/status/status.ts";
+import { verdictOf } from "../../../archive/service/status/verdict.ts";
 import type { Monitor } from "../../../archive/base/monitor.ts";
-import type { Policy } from "../../../archive/policy/policy.ts";
+import type { Policy } from "../../../archive/base/policy/policy.ts";
 import { BLOCK, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
-import { Cluster } from "../nodes/cluster.ts";
+import { Cluster } from "../transfer/nodes/cluster.ts";
 import { Rig } from "./rig.ts";
-import { currentStamp } from "../../../archive/state/stamp.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
-import { Stager } from "../../../archive/stage/stager.ts";
-import { readSpaceState } from "../../../archive/state/space.ts";
-import { openArchive } from "../../../archive/state/home.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
+import { currentStamp } from "../../../archive/stored/state/stamp.ts";
+import { Stager } from "../../../archive/transfer/stage/stager.ts";
+import { readSpaceState } from "../../../archive/stored/state/space.ts";
+import { openArchive } from "../../../archive/stored/state/home.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
 
 const DEVICE = 1 << 20, RESERVE = DEVICE / 20, FILE = 4 * BLOCK, RATE = 64 << 10;
 

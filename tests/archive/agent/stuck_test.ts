@@ -2,11 +2,11 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { archiveStatus } from "../../../archive/agent/status.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
-import { Stager } from "../../../archive/stage/stager.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
-import { restore } from "../../../archive/restore/restore.ts";
+import { archiveStatus } from "../../../archive/service/status/status.ts";
+import { agentOf } from "../../../archive/transfer/agent.ts";
+import { Stager } from "../../../archive/transfer/stage/stager.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
+import { restore } from "../../../archive/transfer/restore/restore.ts";
 import { ROOT_ONLY_XATTR } from "../../../format/archive_names.ts";
 import { S_IFDIR, S_IFREG } from "../../../format/linux.ts";
 import { BLOCK, offlineBlocks } from "../model/disk.ts";

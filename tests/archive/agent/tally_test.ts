@@ -1,20 +1,20 @@
 /** `status` and verifying go by the tallies of records: at a cost that does not grow, and never wrongly. */
 
 import assert from "node:assert/strict";
-import { archiveStatus } from "../../../archive/agent/status.ts";
-import { verdictOf } from "../../../archive/agent/verdict.ts";
+import { archiveStatus } from "../../../archive/service/status/status.ts";
+import { verdictOf } from "../../../archive/service/status/verdict.ts";
 import { Monitor } from "../../../archive/base/monitor.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
-import { DAY_MS } from "../../../archive/policy/units.ts";
-import { followChanges } from "../../../archive/verify/following.ts";
-import { verifyDue } from "../../../archive/verify/scrub.ts";
-import { type Archive, PREFIX } from "../../../archive/state/home.ts";
-import { PackRecords } from "../../../archive/state/pack_records.ts";
-import { isArchiveXattr } from "../../../archive/state/stamp.ts";
-import { metricsText } from "../../../cli/archive/metrics.ts";
+import { agentOf } from "../../../archive/transfer/agent.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
+import { followChanges } from "../../../archive/upkeep/verify/following.ts";
+import { verifyDue } from "../../../archive/upkeep/verify/scrub.ts";
+import { type Archive, PREFIX } from "../../../archive/stored/state/home.ts";
+import { PackRecords } from "../../../archive/stored/state/pack_records.ts";
+import { isArchiveXattr } from "../../../archive/stored/state/stamp.ts";
+import { metricsText } from "../../../archive/host/daemons/metrics.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import type { ModelDisk } from "../model/disk.ts";
-import { PackInventory } from "../../../archive/copies/inventory.ts";
+import { PackInventory } from "../../../archive/stored/copies/inventory.ts";
 import { Rig } from "./rig.ts";
 
 const statusOf = async (rig: Rig) => archiveStatus(await rig.archive());

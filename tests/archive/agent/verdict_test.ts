@@ -1,15 +1,19 @@
 /** The verdict of `archive status`: each reason comes with its cause and goes with it. */
 
 import assert from "node:assert/strict";
-import { archiveStatus } from "../../../archive/agent/status.ts";
-import { type ArchiveVerdict, REASONS, verdictOf } from "../../../archive/agent/verdict.ts";
+import { archiveStatus } from "../../../archive/service/status/status.ts";
+import {
+  type ArchiveVerdict,
+  REASONS,
+  verdictOf,
+} from "../../../archive/service/status/verdict.ts";
 import { runAgent } from "../../../archive/agent/agent.ts";
 import { Monitor } from "../../../archive/base/monitor.ts";
-import { openArchive } from "../../../archive/state/home.ts";
-import { PackRecords } from "../../../archive/state/pack_records.ts";
-import { metricsText } from "../../../cli/archive/metrics.ts";
+import { openArchive } from "../../../archive/stored/state/home.ts";
+import { PackRecords } from "../../../archive/stored/state/pack_records.ts";
+import { metricsText } from "../../../archive/host/daemons/metrics.ts";
 import { rule } from "../model/site.ts";
-import { Cluster } from "../nodes/cluster.ts";
+import { Cluster } from "../transfer/nodes/cluster.ts";
 import { Rig } from "./rig.ts";
 
 const MINUTE = 60_000, HOUR = 60 * MINUTE;

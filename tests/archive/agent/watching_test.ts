@@ -1,11 +1,11 @@
 /** What `top` and `log` learn of the agents of a model site. */
 
 import assert from "node:assert/strict";
-import { recentFailures } from "../../../archive/agent/failures.ts";
-import { Top } from "../../../archive/agent/top.ts";
-import { FailureLog, KEPT_OF_A_KIND } from "../../../archive/nodes/failure_log.ts";
-import { Cluster } from "../nodes/cluster.ts";
-import { MIB, TapeSite } from "../tape/site.ts";
+import { recentFailures } from "../../../archive/service/status/failures.ts";
+import { Top } from "../../../archive/service/status/top.ts";
+import { FailureLog, KEPT_OF_A_KIND } from "../../../archive/transfer/nodes/failure_log.ts";
+import { Cluster } from "../transfer/nodes/cluster.ts";
+import { MIB, TapeSite } from "../stored/targets/tape/site.ts";
 import { Rig } from "./rig.ts";
 
 const look = async (rig: Rig, host = "localhost") =>

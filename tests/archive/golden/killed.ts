@@ -3,10 +3,10 @@
  * target or to the archive's values in the volume.
  */
 
-import { Home } from "../../../archive/state/home.ts";
-import { DirectoryTarget } from "../../../archive/targets/directory.ts";
-import { S3Target } from "../../../archive/targets/s3/bucket.ts";
-import { TapeTarget } from "../../../archive/targets/tape/target.ts";
+import { Home } from "../../../archive/stored/state/home.ts";
+import { DirectoryTarget } from "../../../archive/stored/targets/directory.ts";
+import { S3Target } from "../../../archive/stored/targets/s3/bucket.ts";
+import { TapeTarget } from "../../../archive/stored/targets/tape/target.ts";
 
 if (Deno.env.has("SCOUTFS_TAPES")) await import("./stored_tapes.ts");
 

@@ -4,16 +4,16 @@
  */
 
 import assert from "node:assert/strict";
-import { listPins, pin } from "../../../archive/agent/pins.ts";
+import { listPins, pin } from "../../../archive/service/requests/pins.ts";
 import { TargetError } from "../../../archive/base/errors.ts";
-import { auditCatalog } from "../../../archive/points/audit.ts";
-import { storeConfiguration } from "../../../archive/state/configurations.ts";
-import { setLimits } from "../../../archive/state/quotas.ts";
-import { verify } from "../../../archive/verify/verify.ts";
+import { auditCatalog } from "../../../archive/stored/points/audit.ts";
+import { storeConfiguration } from "../../../archive/stored/state/configurations.ts";
+import { setLimits } from "../../../archive/stored/state/quotas.ts";
+import { verify } from "../../../archive/upkeep/verify/verify.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { checkoutOf } from "../../helpers/checkout.ts";
 import { BLOCK } from "../model/disk.ts";
-import { GRACE, KEEP, textOf, Yard } from "../reclaim/yard.ts";
+import { GRACE, KEEP, textOf, Yard } from "../upkeep/reclaim/yard.ts";
 
 /** Each version has its own model. They get the same volume and objects. */
 function handOver(from: Yard, to: Yard): void {

@@ -9,14 +9,15 @@ import { Buffer } from "node:buffer";
 const RECORD_BYTES = 256 << 10, CAPACITY = 24 * RECORD_BYTES;
 
 const ofCheckout = (path: string) => import(new URL(path, Deno.mainModule).href);
-const { MtxChanger }: typeof import("../../../archive/targets/tape/mtx.ts") = await ofCheckout(
-  "archive/targets/tape/mtx.ts",
+const { MtxChanger }: typeof import("../../../archive/stored/targets/tape/mtx.ts") =
+  await ofCheckout(
+    "archive/stored/targets/tape/mtx.ts",
+  );
+const { StDrive }: typeof import("../../../archive/stored/targets/tape/st.ts") = await ofCheckout(
+  "archive/stored/targets/tape/st.ts",
 );
-const { StDrive }: typeof import("../../../archive/targets/tape/st.ts") = await ofCheckout(
-  "archive/targets/tape/st.ts",
-);
-const { ModelLibrary }: typeof import("../tape/library.ts") = await ofCheckout(
-  "tests/archive/tape/library.ts",
+const { ModelLibrary }: typeof import("../stored/targets/tape/library.ts") = await ofCheckout(
+  "tests/archive/stored/targets/tape/library.ts",
 );
 
 const folder = Deno.env.get("SCOUTFS_TAPES")!;

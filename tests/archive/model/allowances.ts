@@ -3,7 +3,7 @@
 import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { ReadingEnv } from "../../../archive/base/env.ts";
-import { Allowances, type Visit } from "../../../archive/stage/allowances.ts";
+import { Allowances, type Visit } from "../../../archive/transfer/read/allowances.ts";
 
 export const noVolume: Visit = () => Promise.reject(new FsError(ENOENT, "no volume"));
 

@@ -20,7 +20,7 @@ import type { QuotaRuleVal } from "../../../format/items.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Link, NewInode, Time } from "../../../fs/live/volume.ts";
-import { isDirectory, isFile } from "../../../archive/state/inodes.ts";
+import { isDirectory, isFile } from "../../../archive/stored/state/inodes.ts";
 
 export const BLOCK = 4096;
 export const OFFLINE = null;

@@ -1,7 +1,7 @@
 /** Hashing without threads, but with fingerprints for the larger data, as a real host has them. */
 
 import { type Hashers, localHashers, RuntimeDigest } from "../../../archive/base/hasher.ts";
-import { resumeSha256 } from "../../../archive/targets/hashing/digests.ts";
+import { resumeSha256 } from "../../../archive/stored/targets/hashing/digests.ts";
 import { BLOCK } from "./disk.ts";
 
 const inThisThread = localHashers(resumeSha256);

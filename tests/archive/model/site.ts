@@ -2,13 +2,13 @@
 
 import { DatabaseSync } from "node:sqlite";
 import { setImmediate } from "node:timers";
-import { UTC } from "../../../archive/policy/times.ts";
+import { UTC } from "../../../archive/base/policy/times.ts";
 import { ENOSPC } from "../../../format/errno.ts";
 import { type ArchiveEnv, newId, type Spool, type SpoolFile } from "../../../archive/base/env.ts";
 import { SpoolError } from "../../../archive/base/errors.ts";
 import type { OpenSource } from "../../../archive/base/import_source.ts";
 import { Monitor } from "../../../archive/base/monitor.ts";
-import type { Policy, Rule } from "../../../archive/policy/policy.ts";
+import type { Policy, Rule } from "../../../archive/base/policy/policy.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { ModelDisk } from "./disk.ts";
 import { modelHashers } from "./hashers.ts";

@@ -21,7 +21,7 @@ import type {
 } from "../../../fs/live/volume.ts";
 import { EVERYWHERE, valueOf } from "../../../fs/live/volume.ts";
 import { survivable } from "../../../archive/base/errors.ts";
-import { isFile } from "../../../archive/state/inodes.ts";
+import { isFile } from "../../../archive/stored/state/inodes.ts";
 import {
   BLOCK,
   type ModelDisk,

@@ -7,17 +7,22 @@
 import assert from "node:assert/strict";
 import { zstdDecompressSync } from "node:zlib";
 import { textOfBytes } from "../../../format/text.ts";
-import type { PointHead } from "../../../archive/catalog/documents.ts";
-import { InodeSet } from "../../../archive/catalog/inode_set.ts";
-import type { Segment } from "../../../archive/catalog/objects.ts";
-import type { InodeRecord } from "../../../archive/catalog/record.ts";
-import { comparePoints } from "../../../archive/catalog/shelf.ts";
+import type { PointHead } from "../../../archive/stored/catalog/documents.ts";
+import { InodeSet } from "../../../archive/stored/catalog/inode_set.ts";
+import type { Segment } from "../../../archive/stored/catalog/objects.ts";
+import type { InodeRecord } from "../../../archive/stored/catalog/record.ts";
+import { comparePoints } from "../../../archive/stored/catalog/shelf.ts";
 import { DamageError } from "../../../archive/base/errors.ts";
-import { contentsOf, stemOf } from "../../../archive/pack/editions.ts";
-import { packOfKey, parseManifest, type Piece, sha256Of } from "../../../archive/pack/manifest.ts";
-import { decodeMap } from "../../../archive/pack/sparse_map.ts";
-import { isFile } from "../../../archive/state/inodes.ts";
-import { newestStamp, packTag } from "../../../archive/state/stamp.ts";
+import { contentsOf, stemOf } from "../../../archive/stored/pack/editions.ts";
+import {
+  packOfKey,
+  parseManifest,
+  type Piece,
+  sha256Of,
+} from "../../../archive/stored/pack/manifest.ts";
+import { decodeMap } from "../../../archive/stored/pack/sparse_map.ts";
+import { isFile } from "../../../archive/stored/state/inodes.ts";
+import { newestStamp, packTag } from "../../../archive/stored/state/stamp.ts";
 import type { Node } from "../model/disk.ts";
 import type { ModelPlace } from "../model/target.ts";
 

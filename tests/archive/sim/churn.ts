@@ -1,8 +1,8 @@
 /** Users over years: projects arrive in bursts, and their files die one by one or all at once. */
 
 import { FsError } from "../../../fs/io/errors.ts";
-import { sha256Of } from "../../../archive/pack/manifest.ts";
-import { isFile } from "../../../archive/state/inodes.ts";
+import { sha256Of } from "../../../archive/stored/pack/manifest.ts";
+import { isFile } from "../../../archive/stored/state/inodes.ts";
 import { BLOCK, type Node } from "../model/disk.ts";
 import type { Site } from "../model/site.ts";
 

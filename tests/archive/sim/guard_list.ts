@@ -9,8 +9,8 @@ export interface Guard {
   readonly instead?: { readonly why: string; readonly file: string; readonly test: string };
 }
 
-const GATE = "archive/reclaim/gate.ts", PROOFS = "archive/space/proofs.ts";
-const RELEASE = "archive/space/release.ts", GUARDS_TEST = "reclaim/guards_test.ts";
+const GATE = "archive/upkeep/reclaim/gate.ts", PROOFS = "archive/transfer/space/proofs.ts";
+const RELEASE = "archive/transfer/space/release.ts", GUARDS_TEST = "upkeep/reclaim/guards_test.ts";
 
 export const GUARDS: Record<string, Guard> = {
   "duplicates-are-read": {
@@ -43,7 +43,7 @@ export const GUARDS: Record<string, Guard> = {
     wrong: "if (false) {",
     instead: {
       why: "they seldom have rot in a new edition before the old one goes",
-      file: "reclaim/repack_test.ts",
+      file: "upkeep/reclaim/repack_test.ts",
       test: "the old edition stays while the new one is damaged",
     },
   },
@@ -85,7 +85,7 @@ export const GUARDS: Record<string, Guard> = {
     wrong: "false",
     instead: {
       why: "no agent with an old configuration runs beside a drain",
-      file: "reclaim/drain_test.ts",
+      file: "upkeep/reclaim/drain_test.ts",
       test: "a copy that an agent puts back",
     },
   },
@@ -105,7 +105,7 @@ export const GUARDS: Record<string, Guard> = {
     wrong: "if (false) return outcome",
     instead: {
       why: "such a release loses only the damaged bytes, which their oracle does not ask for",
-      file: "reclaim/contents_test.ts",
+      file: "upkeep/reclaim/contents_test.ts",
       test: "a file that was misread once",
     },
   },

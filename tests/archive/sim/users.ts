@@ -4,9 +4,9 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { S_IFLNK } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { sha256Of } from "../../../archive/pack/manifest.ts";
-import { isFile } from "../../../archive/state/inodes.ts";
-import { stampedPieces } from "../../../archive/state/stamp.ts";
+import { sha256Of } from "../../../archive/stored/pack/manifest.ts";
+import { isFile } from "../../../archive/stored/state/inodes.ts";
+import { stampedPieces } from "../../../archive/stored/state/stamp.ts";
 import { BLOCK, type Node, OFFLINE, offlineBlocks, type Reader } from "../model/disk.ts";
 import type { Site } from "../model/site.ts";
 

@@ -15,20 +15,20 @@
  */
 
 import assert from "node:assert/strict";
+import { agentOf } from "../../../archive/transfer/agent.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runOnce } from "../../../archive/agent/agent.ts";
 import { releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
-import { agentOf } from "../../../archive/copies/destinations.ts";
-import { sha256Of } from "../../../archive/pack/manifest.ts";
-import { DAY_MS } from "../../../archive/policy/units.ts";
-import { drain } from "../../../archive/reclaim/drain.ts";
-import { reclaim } from "../../../archive/reclaim/reclaim.ts";
-import { verifyDue } from "../../../archive/verify/scrub.ts";
-import { restore } from "../../../archive/restore/restore.ts";
-import { type Archive, openArchive } from "../../../archive/state/home.ts";
-import { isFile } from "../../../archive/state/inodes.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
-import { DeposedError, takeTerm } from "../../../archive/state/term.ts";
+import { sha256Of } from "../../../archive/stored/pack/manifest.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
+import { drain } from "../../../archive/upkeep/reclaim/drain.ts";
+import { reclaim } from "../../../archive/upkeep/reclaim/reclaim.ts";
+import { verifyDue } from "../../../archive/upkeep/verify/scrub.ts";
+import { restore } from "../../../archive/transfer/restore/restore.ts";
+import { type Archive, openArchive } from "../../../archive/stored/state/home.ts";
+import { isFile } from "../../../archive/stored/state/inodes.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
+import { DeposedError, takeTerm } from "../../../archive/stored/state/term.ts";
 import type { ModelDisk } from "../model/disk.ts";
 import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";

@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import { currentStamp } from "../../../../archive/state/stamp.ts";
+import { currentStamp } from "../../../../archive/stored/state/stamp.ts";
 import { filesOf, type Version } from "./versions.ts";
 import type { World } from "./world.ts";
 

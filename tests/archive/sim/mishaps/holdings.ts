@@ -1,9 +1,9 @@
 /** What the targets have at one moment, by their bytes alone: no record of the volume is asked. */
 
 import { Buffer } from "node:buffer";
-import { contentsOf, stemOf } from "../../../../archive/pack/editions.ts";
-import { packOfKey, type Piece } from "../../../../archive/pack/manifest.ts";
-import { stampForStaging } from "../../../../archive/state/stamp.ts";
+import { contentsOf, stemOf } from "../../../../archive/stored/pack/editions.ts";
+import { packOfKey, type Piece } from "../../../../archive/stored/pack/manifest.ts";
+import { stampForStaging } from "../../../../archive/stored/state/stamp.ts";
 import type { Node } from "../../model/disk.ts";
 import type { ModelPlace } from "../../model/target.ts";
 import { dataOf, piecesIn } from "../audit.ts";

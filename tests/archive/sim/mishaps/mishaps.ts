@@ -1,12 +1,12 @@
 /** What befalls a volume and its targets. It notes what the administrator has to do about it. */
 
-import { packKey, type Piece } from "../../../../archive/pack/manifest.ts";
-import { pinning } from "../../../../archive/state/pins.ts";
-import { FOREVER } from "../../../../archive/state/queues.ts";
+import { packKey, type Piece } from "../../../../archive/stored/pack/manifest.ts";
+import { pinning } from "../../../../archive/stored/state/pins.ts";
+import { FOREVER } from "../../../../archive/stored/state/queues.ts";
 import { infoOf } from "../../model/volume.ts";
-import { PREFIX } from "../../../../archive/state/home.ts";
-import { recordOf } from "../../../../archive/state/pack_records.ts";
-import { currentStamp, packTag } from "../../../../archive/state/stamp.ts";
+import { PREFIX } from "../../../../archive/stored/state/home.ts";
+import { recordOf } from "../../../../archive/stored/state/pack_records.ts";
+import { currentStamp, packTag } from "../../../../archive/stored/state/stamp.ts";
 import { BLOCK, type ModelDisk, type Node, offlineBlocks } from "../../model/disk.ts";
 import type { Duties } from "./administrator.ts";
 import type { Claims } from "./claims.ts";

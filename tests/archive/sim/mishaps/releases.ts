@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { LOCAL_PREFIX } from "../../../../format/archive_names.ts";
-import { PINS } from "../../../../archive/state/queues.ts";
-import { currentStamp } from "../../../../archive/state/stamp.ts";
+import { PINS } from "../../../../archive/stored/state/queues.ts";
+import { currentStamp } from "../../../../archive/stored/state/stamp.ts";
 import { type Node, onlineBlocks } from "../../model/disk.ts";
 import type { World } from "./world.ts";
 

@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { S_IFDIR, S_IFREG } from "../../../../format/linux.ts";
-import { archiveStatus } from "../../../../archive/agent/status.ts";
+import { archiveStatus } from "../../../../archive/service/status/status.ts";
 import { SourceAwayError, survivable } from "../../../../archive/base/errors.ts";
 import type { Listed, SourceEntry, SourceListing } from "../../../../archive/base/import_source.ts";
 import { sourceOf } from "../../../../archive/base/target.ts";
-import { importTree } from "../../../../archive/import/import.ts";
-import { openArchive } from "../../../../archive/state/home.ts";
+import { importTree } from "../../../../archive/transfer/import/import.ts";
+import { openArchive } from "../../../../archive/stored/state/home.ts";
 import { offlineBlocks } from "../../model/disk.ts";
 import type { Claims } from "./claims.ts";
 import type { Version } from "./versions.ts";

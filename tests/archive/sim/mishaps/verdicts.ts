@@ -4,10 +4,10 @@
  */
 
 import assert from "node:assert/strict";
-import { archiveStatus } from "../../../../archive/agent/status.ts";
-import { type ArchiveVerdict, verdictOf } from "../../../../archive/agent/verdict.ts";
-import { Home, openArchive } from "../../../../archive/state/home.ts";
-import { originOf } from "../../../../archive/state/origin.ts";
+import { archiveStatus } from "../../../../archive/service/status/status.ts";
+import { type ArchiveVerdict, verdictOf } from "../../../../archive/service/status/verdict.ts";
+import { Home, openArchive } from "../../../../archive/stored/state/home.ts";
+import { originOf } from "../../../../archive/stored/state/origin.ts";
 import { infoOf } from "../../model/volume.ts";
 import { offlineBlocks } from "../../model/disk.ts";
 import { Site } from "../../model/site.ts";

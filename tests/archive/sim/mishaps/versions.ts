@@ -7,14 +7,14 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { sha256Of } from "../../../../archive/pack/manifest.ts";
-import { isFile, millisecondsOf } from "../../../../archive/state/inodes.ts";
+import { sha256Of } from "../../../../archive/stored/pack/manifest.ts";
+import { isFile, millisecondsOf } from "../../../../archive/stored/state/inodes.ts";
 import {
   currentStamp,
   newestStamp,
   type Stamp,
   trustedStamp,
-} from "../../../../archive/state/stamp.ts";
+} from "../../../../archive/stored/state/stamp.ts";
 import { BLOCK, type ModelDisk, type Node, OFFLINE } from "../../model/disk.ts";
 import { infoOf } from "../../model/volume.ts";
 

@@ -1,6 +1,6 @@
 /** What the parts of a life with mishaps share. */
 
-import { isFile } from "../../../../archive/state/inodes.ts";
+import { isFile } from "../../../../archive/stored/state/inodes.ts";
 import { type ModelDisk, type Node, offlineBlocks } from "../../model/disk.ts";
 import { rule, Site } from "../../model/site.ts";
 import type { ModelPlace } from "../../model/target.ts";

@@ -1,0 +1,106 @@
+/** Puts a question about a path: root to this host's indexes, any other user to the agent. */
+
+import { basename, dirname, resolve } from "node:path";
+import { survivable } from "../../base/errors.ts";
+import type { Question, Send, ShownSafety } from "../../service/query/question.ts";
+import { EACCES, EAGAIN, EINVAL, ENOENT, ENOTDIR } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { type MountEntry, mountTable } from "../../../fs/sys/mount_table.ts";
+import { exists, realPath, resolvePath } from "../../../fs/sys/paths.ts";
+import { pause } from "../../../fs/sys/pause.ts";
+import type { Context } from "../context.ts";
+
+const BUSY_TRIES = 20, BUSY_MS = 500;
+
+type Without<T, Key extends string> = T extends unknown ? Omit<T, Key> : never;
+export type PathlessQuestion = Without<Question, "path">;
+
+/** Gets the path that results are shown below. */
+type Receiver = (shown: string) => Send;
+
+const isOfPast = ({ kind }: PathlessQuestion): boolean => kind === "at" || kind === "deleted";
+const isBelow = (path: string, dir: string): boolean =>
+  `${path}/`.startsWith(dir.replace(/\/?$/, "/"));
+
+/** Absolute, and without links as far as it exists. */
+export function physical(path: string): string {
+  if (exists(path)) return resolvePath(path);
+  const parent = dirname(path);
+  return parent === path ? path : resolve(physical(parent), basename(path));
+}
+
+export const isVolume = ({ type }: MountEntry): boolean => /(^|\.)scoutfs$/.test(type);
+
+export function volumeOf(path: string): MountEntry | undefined {
+  const mount = mountTable().filter(({ target }) => isBelow(path, target))
+    .reduce((a, b) => b.target.length >= a.target.length ? b : a);
+  return isVolume(mount) ? mount : undefined;
+}
+
+const checked = (path: string, question: PathlessQuestion): string =>
+  isOfPast(question) && path !== "" ? physical(path) : resolvePath(path);
+
+export async function asUser(
+  report: Context,
+  shown: string,
+  question: PathlessQuestion,
+  send: Send,
+) {
+  const real = checked(shown, question), mount = volumeOf(real);
+  if (mount === undefined) throw new FsError(EINVAL, `'${shown}' is not in a ScoutFS volume`);
+  const path = `${mount.root}/${real.slice(mount.target.length)}`;
+  const { askAgent } = await import("../sockets/question_client.ts");
+  await naming(shown, askAgent(mount, { ...question, path }, send, (line) => report.note(line)));
+}
+
+async function asRoot(
+  report: Context,
+  given: string | undefined,
+  asked: PathlessQuestion,
+  to: Receiver,
+) {
+  const [{ envOf }, { volumePath }, { answer }, { ROOT }, { openArchive }] = await Promise.all([
+    import("../env.ts"),
+    import("../paths.ts"),
+    import("../../service/query/answer.ts"),
+    import("../../service/query/access.ts"),
+    import("../../stored/state/home.ts"),
+  ]);
+  await using env = await envOf(report);
+  const { mount } = env.config,
+    shown = given ?? (isBelow(realPath("."), realPath(mount)) ? "." : mount);
+  const path = volumePath(env, isOfPast(asked) ? shown : resolvePath(shown));
+  await naming(shown, answer(await openArchive(env), ROOT, { ...asked, path }, to(shown)));
+}
+
+function naming(path: string, work: Promise<void>): Promise<void> {
+  return work.catch((e: unknown) => {
+    const isOfPath = e instanceof FsError && [ENOENT, EACCES, ENOTDIR].includes(e.errno);
+    throw isOfPath ? new FsError(e.errno, `${path}: ${e.message}`) : e;
+  });
+}
+
+/** Without a path: the working directory, or for root the whole volume if that is outside it. */
+export function ask(
+  report: Context,
+  path: string | undefined,
+  question: PathlessQuestion,
+  to: Receiver,
+): Promise<void> {
+  if (Deno.uid() === 0) return asRoot(report, path, question, to);
+  return asUser(report, path ?? ".", question, to(path ?? "."));
+}
+
+/** What the judge says of inodes of the volume that has `path`, and why it has not said all. */
+export async function askSafety(report: Context, path: string, inos: number[]) {
+  const judged = new Map<number, ShownSafety>();
+  const keep: Send = (reply) => void ("safety" in reply && judged.set(reply.ino, reply));
+  const attempt = () => ask(report, path, { kind: "safety", inos }, () => keep).catch(survivable);
+  let failure = await attempt();
+  // The agent takes only a few questions of each user at once.
+  for (let tries = 1; failure?.errno === EAGAIN && tries < BUSY_TRIES; tries++) {
+    await pause(BUSY_MS);
+    failure = await attempt();
+  }
+  return { judged, failure: failure ?? null };
+}

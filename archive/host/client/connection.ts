@@ -1,0 +1,113 @@
+/** Reaches the stage requests of a volume: root in the volume itself, any other user through the agent. */
+
+import { basename, dirname, resolve } from "node:path";
+import type { AskedPath, Requests, RequestStatus } from "../../service/requests/api.ts";
+import { isOver } from "../../service/requests/api.ts";
+import { ECONNREFUSED, ECONNRESET, EINVAL, EXDEV } from "../../../format/errno.ts";
+import { errnoOf, FsError } from "../../../fs/io/errors.ts";
+import { mountAt, type MountEntry, mountTable } from "../../../fs/sys/mount_table.ts";
+import { realPath } from "../../../fs/sys/paths.ts";
+import { isVolume, physical, volumeOf } from "./ask.ts";
+import type { Context } from "../context.ts";
+import { systemWallClock } from "../wall_clock.ts";
+
+/** The pause between two looks at a request is a tenth of the wait so far, within these bounds. */
+const POLL = { leastMs: 50, mostMs: 5000, share: 1 / 10 };
+const DIRECTORIES_KEPT = 10_000;
+
+export interface Connection extends AsyncDisposable {
+  readonly requests: Requests;
+  /** Of a path as people type it. EXDEV: it lies outside the volume. */
+  asked(path: string, isListed: boolean): AskedPath;
+}
+
+/** The volume of `path`; without one, that of the working directory or the only one. */
+export function mountFor(path?: string): MountEntry {
+  const found = volumeOf(physical(path ?? "."));
+  if (found !== undefined) return found;
+  if (path !== undefined) throw new FsError(EINVAL, `'${path}' is not in a ScoutFS volume`);
+  const all = [...new Map(mountTable().filter(isVolume).map((m) => [m.device, m])).values()];
+  if (all.length === 1) return all[0];
+  const count = all.length === 0 ? "no volume is" : "several volumes are";
+  throw new FsError(EINVAL, `${count} mounted here: run this in a directory of the one you mean`);
+}
+
+/** A long list has few directories, and only those are looked at here. */
+function askedIn({ target }: MountEntry): Connection["asked"] {
+  const dirs = new Map<string, string | null>();
+  const fromRoot = (path: string) => {
+    const real = physical(path), mount = volumeOf(real);
+    // The volume may have been mounted anew, with another device number.
+    const isOwn = mount && (mount.target === target || mount.device === mountAt(target)?.device);
+    return isOwn ? `${mount.root}/${real.slice(mount.target.length)}` : null;
+  };
+  const below = (dir: string, name: string) => {
+    if (dirs.size >= DIRECTORIES_KEPT) dirs.clear();
+    if (!dirs.has(dir)) dirs.set(dir, fromRoot(dir));
+    return dirs.get(dir) && `${dirs.get(dir)}/${name}`;
+  };
+  return (shown, isListed) => {
+    const name = basename(shown), isPlain = isListed && name !== "..";
+    // An unset variable of a script must not mean everything.
+    const path = shown === "" ? null : isPlain && below(dirname(shown), name) || fromRoot(shown);
+    if (path === null) throw new FsError(EXDEV, `'${shown}' is not in the volume at ${target}`);
+    return { path, shown, isListed };
+  };
+}
+
+/** `path` lies in the volume, which for root must be that of the configuration. */
+export async function connect(context: Context, path?: string): Promise<Connection> {
+  if (Deno.uid() !== 0) {
+    const mount = mountFor(path), { AgentRequests } = await import("../sockets/request_client.ts");
+    const requests = new AgentRequests(mount.target);
+    return { requests, asked: askedIn(mount), async [Symbol.asyncDispose]() {} };
+  }
+  const [{ envOf }, { openArchive }, { VolumeRequests }, { ROOT }] = await Promise.all([
+    import("../env.ts"),
+    import("../../stored/state/home.ts"),
+    import("../../service/requests/volume_requests.ts"),
+    import("../../service/query/access.ts"),
+  ]);
+  await using stack = new AsyncDisposableStack();
+  const env = stack.use(await envOf(context)), top = realPath(resolve(env.config.mount));
+  const requests = new VolumeRequests(await openArchive(env), ROOT, top);
+  const asked = askedIn(mountFor(top));
+  if (path !== undefined) asked(path, false);
+  const opened = stack.move();
+  return { requests, asked, [Symbol.asyncDispose]: () => opened.disposeAsync() };
+}
+
+/** As `Connection.asked`, but a path outside the volume becomes one that fails within the request. */
+export function askedOrMissing({ asked }: Connection, shown: string, isListed: boolean): AskedPath {
+  try {
+    return asked(shown, isListed);
+  } catch (e) {
+    if (!(e instanceof FsError)) throw e;
+    return { path: "..", shown };
+  }
+}
+
+export const isAgentAway = (e: unknown): boolean =>
+  e instanceof FsError && [ECONNREFUSED, ECONNRESET].includes(errnoOf(e));
+
+/**
+ * The request's status from time to time, and last when it is over. The request outlives the agent, so
+ * while that is away this gives null, and goes on.
+ */
+export async function* watch(
+  requests: Requests,
+  id: string,
+  signal = new AbortController().signal,
+): AsyncIterable<RequestStatus | null> {
+  const clock = systemWallClock(signal), began = performance.now();
+  for (;;) {
+    signal.throwIfAborted();
+    const status = await requests.status(id).catch((e) =>
+      isAgentAway(e) ? null : Promise.reject(e)
+    );
+    yield status;
+    if (status !== null && isOver(status)) return;
+    const share = (performance.now() - began) * POLL.share;
+    await clock.sleep(Math.min(Math.max(POLL.leastMs, share), POLL.mostMs));
+  }
+}

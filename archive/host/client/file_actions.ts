@@ -1,0 +1,27 @@
+/** Copies, releases or stages the files that root names by their paths on this host. */
+
+import { copyFiles, releaseFiles, stageFiles } from "../../agent/commands.ts";
+import type { Outcome, Tell } from "../../stored/copies/survey.ts";
+import { openArchive } from "../../stored/state/home.ts";
+import type { Context } from "../context.ts";
+import { type HostEnv, openEnv } from "../env.ts";
+import { namedInodes, shownPath } from "../paths.ts";
+
+export const COMMANDS = { copy: copyFiles, release: releaseFiles, stage: stageFiles };
+
+export const shown = (env: HostEnv, file: Outcome): Outcome =>
+  file.path === `inode ${file.ino}` ? file : { ...file, path: shownPath(env, file.path) };
+
+/** For the library: all below the paths, until `signal` aborts. */
+export async function actOnAll(
+  context: Context,
+  verb: keyof typeof COMMANDS,
+  paths: readonly string[],
+  signal: AbortSignal,
+  tell: Tell,
+): Promise<void> {
+  await using env = await openEnv(context.options.config, context.monitor, { signal });
+  const roots = await namedInodes(context, env, paths, true),
+    options = { wait: false, dryRun: false };
+  await COMMANDS[verb](await openArchive(env), roots, options, (file) => tell(shown(env, file)));
+}

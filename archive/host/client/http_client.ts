@@ -1,0 +1,227 @@
+/**
+ * `--server URL`: requests and the state of files by way of `archive serve`, without a mount.
+ *
+ * Invariant: the token goes only to that server, over TLS unless it is on loopback, and into no message.
+ */
+
+import { existsSync, readFileSync } from "node:fs";
+import { type IncomingMessage, request as plainRequest } from "node:http";
+import { request as tlsRequest } from "node:https";
+import { rootCertificates } from "node:tls";
+import type {
+  AskedPath,
+  RequestedFile,
+  Requests,
+  RequestStatus,
+  SubmitOptions,
+} from "../../service/requests/api.ts";
+import {
+  MOST_BODY_BYTES,
+  MOST_PATHS,
+  OWN,
+  type PathFailure,
+  type Problem,
+  type ShownFile,
+  WLCG,
+} from "../../service/serve/protocol.ts";
+import { errnoOfCall } from "../../stored/targets/disk_file.ts";
+import { E2BIG, EAGAIN, ECONNRESET, EINVAL, EIO, strerror } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { pause } from "../../../fs/sys/pause.ts";
+import type { Connection } from "./connection.ts";
+
+const RETRY_MS = 1000, BUSY_TRIES = 60;
+/** A request for a large tree is answered when all of it is listed. */
+const SILENCE_MS = { GET: 60_000, POST: 3_600_000, DELETE: 600_000 };
+const HOSTS_CERTIFICATES = [
+  "/etc/ssl/certs/ca-certificates.crt",
+  "/etc/pki/tls/certs/ca-bundle.crt",
+];
+
+type Method = keyof typeof SILENCE_MS;
+
+function textOf(what: string, path: string): string {
+  try {
+    return readFileSync(path, "utf8");
+  } catch (e) {
+    throw new FsError(errnoOfCall(e), `${what}: ${path}: ${strerror(errnoOfCall(e))}`);
+  }
+}
+
+/** Where the WLCG's clients look for it too. */
+function bearerToken(): string {
+  const file = Deno.env.get("BEARER_TOKEN_FILE");
+  const token = (Deno.env.get("BEARER_TOKEN") || file && textOf("BEARER_TOKEN_FILE", file))?.trim();
+  if (token && /^[!-~]+$/.test(token)) return token;
+  throw new FsError(
+    EINVAL,
+    "--server needs a token in BEARER_TOKEN, or its file in BEARER_TOKEN_FILE",
+  );
+}
+
+function certificates(): string | string[] {
+  const file = Deno.env.get("SSL_CERT_FILE") || HOSTS_CERTIFICATES.find(existsSync);
+  return file === undefined ? [...rootCertificates] : textOf("SSL_CERT_FILE", file);
+}
+
+export class RemoteArchive implements Requests {
+  readonly #url: URL;
+  readonly #token: string;
+  readonly #ca: string | string[] | null;
+  #hasAnswered = false;
+
+  constructor(server: URL) {
+    this.#url = server;
+    this.#token = bearerToken();
+    this.#ca = this.#url.protocol === "https:" ? certificates() : null;
+  }
+
+  async submit(
+    asked: Iterable<AskedPath> | AsyncIterable<AskedPath>,
+    options: SubmitOptions = {},
+  ): Promise<RequestStatus> {
+    const paths: AskedPath[] = [];
+    for await (const one of asked) if (paths.push(one) > MOST_PATHS) throw tooMuch();
+    if (paths.length === 0) throw new FsError(EINVAL, "no path is left to ask for");
+    return await this.#value("POST", `${OWN}/requests`, { paths, ...options });
+  }
+
+  status(id: string): Promise<RequestStatus> {
+    return this.#value("GET", `${OWN}/requests/${segmentOf(id)}`);
+  }
+
+  list(): Promise<RequestStatus[]> {
+    return Array.fromAsync(this.#items<RequestStatus>("GET", `${OWN}/requests`));
+  }
+
+  files(id: string): AsyncIterable<RequestedFile> {
+    return this.#items("GET", `${OWN}/requests/${segmentOf(id)}/files`);
+  }
+
+  async cancel(id: string, paths?: readonly string[]): Promise<void> {
+    const path = `${paths ? `${WLCG}/stage` : `${OWN}/requests`}/${segmentOf(id)}/cancel`;
+    await this.#text("POST", path, { paths });
+  }
+
+  async forget(id: string): Promise<void> {
+    await this.#text("DELETE", `${WLCG}/stage/${segmentOf(id)}`);
+  }
+
+  /** Of the files among `paths` and below them. */
+  states(paths: readonly string[]): AsyncIterable<ShownFile | PathFailure> {
+    return this.#items("POST", `${OWN}/status`, {
+      paths: paths.map((path) => askedOf(path, false)),
+    });
+  }
+
+  async #value<T>(method: Method, path: string, body?: object): Promise<T> {
+    return this.#parsed(await this.#text(method, path, body));
+  }
+
+  async #text(method: Method, path: string, body?: object): Promise<string> {
+    return (await Array.fromAsync(this.#lines(await this.#send(method, path, body)))).join("\n");
+  }
+
+  /** Of an array that has each element on a line of its own. */
+  async *#items<T>(method: Method, path: string, body?: object): AsyncIterable<T> {
+    const response = await this.#send(method, path, body);
+    let last = "";
+    for await (last of this.#lines(response)) {
+      if (last !== "[" && last !== "]") yield this.#parsed(last.replace(/,$/, ""));
+    }
+    if (last !== "]") throw this.#outage("its answer has broken off");
+  }
+
+  async *#lines(response: IncomingMessage): AsyncIterable<string> {
+    let rest = "";
+    try {
+      for await (const text of response.setEncoding("utf8")) {
+        const lines = (rest + text).split("\n");
+        rest = lines.pop()!;
+        yield* lines;
+      }
+    } catch {
+      throw this.#outage("its answer has broken off");
+    }
+    if (rest !== "") yield rest;
+  }
+
+  #parsed<T>(text: string): T {
+    try {
+      return JSON.parse(text);
+    } catch {
+      throw new FsError(
+        EIO,
+        `${this.#url.origin} does not answer as \`scoutfs archive serve\` does`,
+      );
+    }
+  }
+
+  /** A server that is busy has done nothing, so any call can be repeated. */
+  async #send(method: Method, path: string, body?: object): Promise<IncomingMessage> {
+    for (let tries = 1;; tries++) {
+      try {
+        return await this.#sendOnce(method, path, body);
+      } catch (e) {
+        if (!(e instanceof FsError) || e.errno !== EAGAIN || tries === BUSY_TRIES) throw e;
+      }
+      await pause(RETRY_MS);
+    }
+  }
+
+  async #sendOnce(method: Method, path: string, body?: object): Promise<IncomingMessage> {
+    const bytes = new TextEncoder().encode(body && JSON.stringify(body));
+    if (bytes.length > MOST_BODY_BYTES) throw tooMuch();
+    const headers = {
+      authorization: `Bearer ${this.#token}`,
+      ...body && { "content-type": "application/json", "content-length": bytes.length },
+    };
+    const url = new URL(path, this.#url), options = { method, headers, agent: false };
+    const response = await new Promise<IncomingMessage>((resolve, reject) => {
+      const sent = this.#ca === null
+        ? plainRequest(url, options, resolve)
+        : tlsRequest(url, { ...options, ca: this.#ca, rejectUnauthorized: true }, resolve);
+      sent.on("error", (e) => reject(this.#outage(e.message)));
+      sent.setTimeout(SILENCE_MS[method], () => sent.destroy(new Error("it is silent"))).end(bytes);
+    });
+    const status = response.statusCode!;
+    if (status >= 300) throw await this.#refusal(status, response);
+    this.#hasAnswered = true;
+    return response;
+  }
+
+  async #refusal(status: number, response: IncomingMessage): Promise<FsError> {
+    const text = (await Array.fromAsync(this.#lines(response))).join("\n");
+    const { errno = EIO, detail = `the server answers ${status} ${response.statusMessage}` }:
+      Partial<Problem> = response.headers["content-type"] === "application/problem+json"
+        ? this.#parsed(text)
+        : {};
+    return status >= 502 && status <= 504 ? this.#outage(detail) : new FsError(errno, detail);
+  }
+
+  /** Once the address has proved right it is ECONNRESET, which a waiting command outlasts. */
+  #outage(why: string): FsError {
+    return new FsError(this.#hasAnswered ? ECONNRESET : EIO, `${this.#url.origin}: ${why}`);
+  }
+}
+
+function askedOf(path: string, isListed: boolean): AskedPath {
+  // An unset variable of a script must not mean everything.
+  if (path === "") throw new FsError(EINVAL, "'' is no path; the volume's root is /");
+  return { path, isListed };
+}
+
+export const connectTo = (server: URL): Connection => (
+  { requests: new RemoteArchive(server), asked: askedOf, async [Symbol.asyncDispose]() {} }
+);
+
+/** Dots would be taken for steps of the path. */
+const segmentOf = (id: string): string => /^\w+$/.test(id) ? id : "-";
+
+const tooMuch = (): FsError =>
+  new FsError(
+    E2BIG,
+    `with --server a call can have ${MOST_PATHS} paths and ${
+      MOST_BODY_BYTES >> 20
+    } MiB: name directories, or split the list`,
+  );

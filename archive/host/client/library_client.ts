@@ -1,0 +1,103 @@
+/** The calls of library.ts, by the functions that the commands use. */
+
+import { Monitor } from "../../base/monitor.ts";
+import { pushed } from "../../base/pushed.ts";
+import type { Filter } from "../../service/query/question.ts";
+import type { AskedPath, RequestStatus } from "../../service/requests/api.ts";
+import { EPERM } from "../../../format/errno.ts";
+import { S_IFREG } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { ask } from "./ask.ts";
+import { askedOrMissing, connect, watch } from "./connection.ts";
+import type { Context } from "../context.ts";
+import type { ArchiveClient, FileFilter, FileOutcome, FileState, Paths } from "./library_types.ts";
+
+const MOST = Number.MAX_SAFE_INTEGER;
+
+/** What a command would print and survive is thrown. */
+const contextOf = (config: string): Context => (
+  { options: { config }, monitor: new Monitor(() => {}), note() {}, attempt: (work) => work() }
+);
+
+function filterOf({ names, size, modified, accessed, offline }: FileFilter): Filter {
+  const whole = (time: number) => Math.min(Math.max(Math.round(time), -MOST), MOST);
+  const rangeOf = (range?: readonly [number, number]): [number, number] | undefined =>
+    range && [whole(range[0]), whole(range[1])];
+  return {
+    types: [S_IFREG],
+    names: names && [...names],
+    size: rangeOf(size),
+    mtime: rangeOf(modified),
+    atime: rangeOf(accessed),
+    offline: offline === undefined ? undefined : offline ? [1, MOST] : [0, 0],
+  };
+}
+
+/** A text is iterable too, and its first character may well be the root directory. */
+const listOf = (paths: Paths): Paths => typeof paths === "string" ? [paths] : paths;
+
+export async function openClient(path: string, config: string): Promise<ArchiveClient> {
+  const context = contextOf(config), connection = await connect(context, path);
+  const { requests } = connection;
+  const act = (verb: "copy" | "release"): ArchiveClient["copy"] => (paths, { signal } = {}) =>
+    pushed<FileOutcome>(async (push, signal) => {
+      if (Deno.uid() !== 0) throw new FsError(EPERM, `only root can ${verb} files`);
+      const all = await Array.fromAsync(listOf(paths)),
+        { actOnAll } = await import("./file_actions.ts");
+      await actOnAll(context, verb, all, signal, ({ path, bytes, result, reason }) => {
+        // Only the signal ends this work, between two of its steps.
+        if (!signal.aborted) void push({ path, bytes, result, reason });
+      });
+    }, signal);
+  return {
+    stage(paths, { signal, recursive, keepMs } = {}) {
+      async function* asked(): AsyncIterable<AskedPath> {
+        for await (const path of listOf(paths)) {
+          signal?.throwIfAborted();
+          yield askedOrMissing(connection, path, false);
+        }
+        signal?.throwIfAborted();
+      }
+      return requests.submit(asked(), { recursive, keepMs });
+    },
+    request: (id) => requests.status(id),
+    requests: () => requests.list(),
+    async *requestedFiles(id, { signal } = {}) {
+      for await (const file of requests.files(id)) {
+        signal?.throwIfAborted();
+        yield file;
+      }
+    },
+    async wait(id, { signal } = {}) {
+      let last: RequestStatus | null = null;
+      for await (last of watch(requests, id, signal));
+      return last!;
+    },
+    cancel: (id) => requests.cancel(id),
+    status: (paths, { signal } = {}) =>
+      pushed<FileState>(async (push) => {
+        const { eachStatus } = Deno.uid() === 0
+          ? await import("./root_file_status.ts")
+          : await import("./user_file_status.ts");
+        const all = await Array.fromAsync(listOf(paths));
+        await eachStatus(context, all, ({ path, size, data, safety }) =>
+          push({ path, size, data, safety }));
+      }, signal),
+    find: (top, filter = {}, { signal } = {}) =>
+      pushed(
+        (push) =>
+          ask(context, top, { kind: "find", filter: filterOf(filter) }, () => async (reply) => {
+            for (
+              const { path, size, uid, gid, mtime, offline } of "found" in reply ? reply.found : []
+            ) {
+              const shown = path === "" ? top : top.replace(/\/?$/, "/") + path;
+              await push({ path: shown, size, uid, gid, mtime, offlineBytes: offline });
+            }
+          }),
+        signal,
+      ),
+    copy: act("copy"),
+    release: act("release"),
+    [Symbol.asyncDispose]: () => connection[Symbol.asyncDispose](),
+  };
+}

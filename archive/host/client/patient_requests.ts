@@ -1,0 +1,45 @@
+/** A user's calls about her requests, repeated while the agent of her host starts or restarts. */
+
+import type { Requests } from "../../service/requests/api.ts";
+import { pause } from "../../../fs/sys/pause.ts";
+import { isAgentAway } from "./connection.ts";
+
+/** systemd starts an agent again after 5 s, and a busy host takes some more. */
+const RESTART_MS = 30_000, POLL_MS = 500;
+
+/** A submit whose answer was lost may leave a second request, which ends with its hold. */
+export function patient(
+  requests: Requests,
+  sleep: (ms: number) => Promise<void> = pause,
+): Requests {
+  /** Throws `e` unless the call is to be repeated. */
+  const awaitAgent = (e: unknown, tries: number) =>
+    isAgentAway(e) && tries * POLL_MS < RESTART_MS ? sleep(POLL_MS) : Promise.reject(e);
+  const repeated = <T>(call: () => Promise<T>, tries = 0): Promise<T> =>
+    call().catch((e) => awaitAgent(e, tries).then(() => repeated(call, tries + 1)));
+  return {
+    async submit(paths, options) {
+      const all = await Array.fromAsync(paths);
+      return await repeated(() => requests.submit(all, options));
+    },
+    status: (id) => repeated(() => requests.status(id)),
+    list: () => repeated(() => requests.list()),
+    cancel: (id, paths) => repeated(() => requests.cancel(id, paths)),
+    forget: (id) => repeated(() => requests.forget(id)),
+    async *files(id) {
+      for (let tries = 0, given = 0;; tries++) {
+        try {
+          let nr = 0;
+          for await (const file of requests.files(id)) {
+            if (nr++ < given) continue;
+            given++;
+            yield file;
+          }
+          return;
+        } catch (e) {
+          await awaitAgent(e, tries);
+        }
+      }
+    },
+  };
+}

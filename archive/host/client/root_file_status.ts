@@ -1,0 +1,31 @@
+/** The status of the files that root names by their paths on this host. */
+
+import { type FileStatus, fileStatuses } from "../../service/status/status.ts";
+import { type Archive, openArchive } from "../../stored/state/home.ts";
+import { envForLooking } from "../config_in_force.ts";
+import type { Context } from "../context.ts";
+import type { HostEnv } from "../env.ts";
+import { namedInodes, shownPath } from "../paths.ts";
+
+export async function* statusesOf(
+  context: Context,
+  env: HostEnv,
+  archive: Archive,
+  paths: readonly string[],
+) {
+  for await (const file of fileStatuses(archive, await namedInodes(context, env, paths, true))) {
+    yield { ...file, path: shownPath(env, file.path) };
+  }
+}
+
+/** For the library. */
+export async function eachStatus(
+  context: Context,
+  paths: readonly string[],
+  tell: (file: FileStatus) => Promise<void>,
+): Promise<void> {
+  await using env = await envForLooking(context);
+  for await (const file of statusesOf(context, env, await openArchive(env), paths)) {
+    await tell(file);
+  }
+}

@@ -1,0 +1,68 @@
+/**
+ * A running agent keeps a copy of the configuration that it has in force. While the file itself is
+ * wrong, that copy serves users' questions and the commands that show what the agent does.
+ */
+
+import { createHash } from "node:crypto";
+import { existsSync, readdirSync, rmSync } from "node:fs";
+import { resolve } from "node:path";
+import { survivable } from "../base/errors.ts";
+import type { Config } from "../base/policy/config.ts";
+import { errnoOfCall, reasonOfCall } from "../stored/targets/disk_file.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
+import type { Context } from "./context.ts";
+import { type HostEnv, openEnv, readConfig } from "./env.ts";
+
+const folder = (): string => `${runtimeDir()}/archive`;
+
+/** A copy's name goes on with the agent's pid. */
+const prefixOf = (path: string): string =>
+  `${createHash("sha256").update(resolve(path)).digest("hex").slice(0, 16)}.`;
+
+export class CopyInForce implements Disposable {
+  readonly path: string;
+
+  constructor(original: string) {
+    this.path = `${folder()}/${prefixOf(original)}${Deno.pid}`;
+  }
+
+  write(bytes: Uint8Array): void {
+    try {
+      Deno.mkdirSync(runtimeDir(), { recursive: true });
+      Deno.mkdirSync(folder(), { recursive: true, mode: 0o700 });
+      Deno.writeFileSync(`${this.path}.new`, bytes, { mode: 0o600 });
+      Deno.renameSync(`${this.path}.new`, this.path);
+    } catch (e) {
+      throw new FsError(errnoOfCall(e), `cannot write ${this.path}: ${reasonOfCall(e)}`);
+    }
+  }
+
+  [Symbol.dispose](): void {
+    if (existsSync(this.path)) rmSync(this.path);
+  }
+}
+
+function copyOfRunningAgent(path: string): string | undefined {
+  const prefix = prefixOf(path), names = existsSync(folder()) ? readdirSync(folder()) : [];
+  const name = names.find((n) =>
+    n.startsWith(prefix) && existsSync(`/proc/${n.slice(prefix.length)}`)
+  );
+  return name && `${folder()}/${name}`;
+}
+
+function readConfigOrCopy(report: Context): Config {
+  const path = report.options.config;
+  try {
+    return readConfig(path);
+  } catch (e) {
+    const copy = copyOfRunningAgent(path);
+    if (copy === undefined) throw e;
+    report.note(`warning: ${survivable(e).message}; going by the agent's configuration instead`);
+    return readConfig(copy);
+  }
+}
+
+/** As `envOf`, for commands that change nothing in the archive. */
+export const envForLooking = (report: Context): Promise<HostEnv> =>
+  openEnv(readConfigOrCopy(report), report.monitor);

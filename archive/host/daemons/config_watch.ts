@@ -1,0 +1,109 @@
+/**
+ * Notices that the agent's configuration file has changed, and offers it to the agent.
+ *
+ * Invariant: a file that is still being written is not offered, unless SIGHUP asks for it. Its first
+ * half can be a valid configuration that lacks the rules which keep files online.
+ */
+
+import { Buffer } from "node:buffer";
+import type { WallClock } from "../../base/env.ts";
+import { survivable } from "../../base/errors.ts";
+import type { Monitor } from "../../base/monitor.ts";
+import { EAGAIN, EBUSY } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "../../../fs/sys/libc.ts";
+import { configBytes } from "../env.ts";
+
+const ALERT = "configuration";
+const TICK_MS = 100, LOOK_MS = 1000;
+/** What was refused may be right later: `init` labels a new target, or a user is added. */
+const RETRY_MS = 10_000;
+/** Trying again gets a tenth of the time at most. */
+const REST = 9;
+
+const F_SETSIG = 10, F_SETLEASE = 1024, F_RDLCK = 0, SIGURG = 23;
+
+/** The kernel refuses a read lease on a file that some process has open for writing. */
+function isOpenForWriting(path: string): boolean {
+  const fd = libc.open(cString(path), O_RDONLY | O_CLOEXEC, 0);
+  if (fd < 0) return false;
+  // A writer that comes before the close breaks the lease, and the usual signal for that would end us.
+  const isRefused = libc.fcntl(fd, F_SETSIG, SIGURG) === 0 &&
+    libc.fcntl(fd, F_SETLEASE, F_RDLCK) < 0 && errno() === EAGAIN;
+  closeFd(fd);
+  return isRefused;
+}
+
+/** The file's bytes, or why it cannot be taken. */
+type Reading = Uint8Array | FsError;
+
+const areEqual = (a: Reading, b: Reading | undefined): boolean =>
+  a instanceof Uint8Array
+    ? b instanceof Uint8Array && Buffer.compare(a, b) === 0
+    : b instanceof FsError && a.message === b.message;
+
+/** Puts the bytes in force, or throws why not. `isAsked`: by SIGHUP. */
+type Take = (bytes: Uint8Array, isAsked: boolean) => Promise<void>;
+
+export class ConfigWatch implements Disposable {
+  #isAsked = false;
+  #previous: Reading | undefined;
+  #refused: { reading: Reading; line: string; until: number } | null = null;
+  readonly #ask = () => void (this.#isAsked = true);
+
+  constructor(
+    private readonly path: string,
+    private inForce: Uint8Array,
+    private readonly monitor: Monitor,
+  ) {
+    Deno.addSignalListener("SIGHUP", this.#ask);
+  }
+
+  [Symbol.dispose](): void {
+    Deno.removeSignalListener("SIGHUP", this.#ask);
+  }
+
+  /** Ends when the clock does. */
+  async run(clock: WallClock, take: Take): Promise<never> {
+    for (;;) {
+      for (let ms = 0; ms < LOOK_MS && !this.#isAsked; ms += TICK_MS) await clock.sleep(TICK_MS);
+      await this.#look(take);
+      // Each time, since a keeper that ends drops all alerts.
+      if (this.#refused === null) this.monitor.clear(ALERT);
+      else this.monitor.raise(ALERT, this.#refused.line);
+    }
+  }
+
+  #read(isAsked: boolean): Reading {
+    try {
+      const bytes = configBytes(this.path);
+      if (isAsked || areEqual(bytes, this.inForce) || !isOpenForWriting(this.path)) return bytes;
+      return new FsError(EBUSY, `${this.path} is open for writing: close it, or send SIGHUP`);
+    } catch (e) {
+      return survivable(e);
+    }
+  }
+
+  async #look(take: Take): Promise<void> {
+    const isAsked = this.#isAsked, reading = this.#read(isAsked), refused = this.#refused;
+    // A script may write the file in several steps.
+    const hasSettled = areEqual(reading, this.#previous);
+    [this.#isAsked, this.#previous] = [false, reading];
+    if (!isAsked && areEqual(reading, this.inForce)) return void (this.#refused = null);
+    const isRetry = !isAsked && refused !== null && areEqual(reading, refused.reading);
+    if (isRetry ? performance.now() < refused.until : !isAsked && !hasSettled) return;
+    const began = performance.now();
+    try {
+      if (reading instanceof FsError) throw reading;
+      await take(reading, isAsked);
+      [this.inForce, this.#refused] = [reading, null];
+      this.monitor.log(`reloaded ${this.path}`);
+    } catch (e) {
+      const line = `the earlier configuration stays in force: ${survivable(e).message}`;
+      // Each new mistake gets its line in the log.
+      if (!isRetry) this.monitor.alerts.delete(ALERT);
+      const now = performance.now();
+      this.#refused = { reading, line, until: now + Math.max(RETRY_MS, REST * (now - began)) };
+    }
+  }
+}

@@ -1,0 +1,119 @@
+/**
+ * The socket of `archive serve`. It takes up a renewed certificate by itself.
+ *
+ * Invariant: the earlier certificate stays until both files are whole and belong together, and calls that
+ * are under way go on.
+ */
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { survivable } from "../../base/errors.ts";
+import { Monitor } from "../../base/monitor.ts";
+import { errnoOfCall } from "../../stored/targets/disk_file.ts";
+import { EINVAL, strerror } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { runtimePath } from "../../../fs/sys/paths.ts";
+
+const LOOK_MS = 2000;
+/** The runtime closes the earlier socket a moment after it was asked to. */
+const BIND_TRIES = 100, BIND_PAUSE_MS = 10;
+const ALERT = "certificate";
+
+/** The paths of the files, or their contents. */
+export interface KeyPair {
+  readonly cert: string;
+  readonly key: string;
+}
+
+function pemOf(option: string, path: string): string {
+  try {
+    return Deno.readTextFileSync(runtimePath(path));
+  } catch (e) {
+    throw new FsError(errnoOfCall(e), `${option}: ${path}: ${strerror(errnoOfCall(e))}`);
+  }
+}
+
+const readPair = (files: KeyPair): KeyPair => (
+  { cert: pemOf("--cert", files.cert), key: pemOf("--key", files.key) }
+);
+
+const areEqual = (a: KeyPair, b: KeyPair | null): boolean => a.cert === b?.cert && a.key === b.key;
+
+/** The runtime tells only by listening whether it takes a pair. */
+function requireUsable(files: KeyPair, pair: KeyPair): void {
+  try {
+    Deno.listenTls({ hostname: "127.0.0.1", port: 0, ...pair }).close();
+  } catch (e) {
+    throw new FsError(EINVAL, `cannot use ${files.cert} and ${files.key}: ${(e as Error).message}`);
+  }
+}
+
+export class Listener {
+  #pair: KeyPair | null;
+  #server: Deno.HttpServer<Deno.NetAddr>;
+  /** The end of the servers with earlier certificates. */
+  #earlier: Promise<void> | undefined;
+
+  /** `files`: null without TLS. */
+  constructor(
+    private readonly address: { hostname: string; port: number },
+    private readonly files: KeyPair | null,
+    private readonly handler: Deno.ServeHandler<Deno.NetAddr>,
+  ) {
+    this.#pair = files && readPair(files);
+    this.#server = this.#listen(address.port);
+  }
+
+  get port(): number {
+    return this.#server.addr.port;
+  }
+
+  #listen(port: number): Deno.HttpServer<Deno.NetAddr> {
+    const { hostname } = this.address;
+    try {
+      return Deno.serve({ hostname, port, ...this.#pair, onListen() {} }, this.handler);
+    } catch (e) {
+      throw new FsError(EINVAL, `cannot listen at ${hostname}:${port}: ${(e as Error).message}`);
+    }
+  }
+
+  /** Ends only by throwing, if it cannot listen again. */
+  async followCertificate(monitor: Monitor): Promise<never> {
+    const { files } = this;
+    for (let before = this.#pair;; await sleep(LOOK_MS)) {
+      if (files === null) continue;
+      try {
+        const pair = readPair(files), hasSettled = areEqual(pair, before);
+        before = pair;
+        // A chain that is cut between two certificates looks whole.
+        if (!hasSettled) continue;
+        if (!areEqual(pair, this.#pair)) requireUsable(files, pair);
+      } catch (e) {
+        monitor.raise(ALERT, `the earlier certificate stays in use: ${survivable(e).message}`);
+        continue;
+      }
+      monitor.clear(ALERT);
+      if (areEqual(before!, this.#pair)) continue;
+      this.#pair = before;
+      await this.#listenAgain();
+      monitor.log(`reloaded ${files.cert}`);
+    }
+  }
+
+  async #listenAgain(): Promise<void> {
+    const { port } = this;
+    this.#earlier = this.shutdown();
+    for (let tries = 1;; tries++) {
+      await sleep(BIND_PAUSE_MS);
+      try {
+        return void (this.#server = this.#listen(port));
+      } catch (e) {
+        if (tries === BIND_TRIES) throw e;
+      }
+    }
+  }
+
+  /** Resolves when the calls that are under way have ended. */
+  async shutdown(): Promise<void> {
+    await Promise.all([this.#earlier, this.#server.shutdown()]);
+  }
+}

@@ -1,0 +1,105 @@
+/**
+ * The volume and the accounts of this host, as the HTTP server uses them. The server outlives its mount.
+ *
+ * Invariant: it keeps the volume open only for seconds and for the calls under way. So it hinders no
+ * unmounting for long, and follows a new mount and a changed configuration without watching them.
+ */
+
+import { survivable } from "../../base/errors.ts";
+import { Monitor } from "../../base/monitor.ts";
+import type { Config } from "../../base/policy/config.ts";
+import type { Viewer } from "../../service/query/access.ts";
+import type { Site } from "../../service/serve/app.ts";
+import type { Served } from "../../service/serve/call.ts";
+import { openArchive } from "../../stored/state/home.ts";
+import type { TokenUser } from "../../stored/state/tokens.ts";
+import { EIO } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { realPath } from "../../../fs/sys/paths.ts";
+import { openEnv, readConfig } from "../env.ts";
+
+const OPEN_MS = 5000, GROUPS_MS = 30_000;
+/** The exit status of getent(1) for a key that does not exist. */
+const NO_SUCH_KEY = 2;
+
+/** The volume, shared by the calls that begin within `OPEN_MS`. */
+class Opening {
+  readonly #held = new AsyncDisposableStack();
+  readonly #served: Promise<Served>;
+  #users = 1;
+
+  constructor(config: Config, private readonly monitor: Monitor, onOld: () => void) {
+    this.#served = openEnv(config, monitor).then(async (env) => (
+      { archive: await openArchive(this.#held.use(env)), mount: realPath(config.mount) }
+    ));
+    const age = () => void setTimeout(() => (onOld(), this.#leave()), OPEN_MS);
+    this.#served.then(age, age);
+  }
+
+  async use(): Promise<Served & Disposable> {
+    const served = await this.#served;
+    this.#users++;
+    return { ...served, [Symbol.dispose]: () => this.#leave() };
+  }
+
+  #leave(): void {
+    if (--this.#users > 0) return;
+    this.#held.disposeAsync().catch((e: Error) => this.monitor.log(`warning: ${e.message}`));
+  }
+}
+
+async function outputOf(program: string, ...args: string[]): Promise<string | null> {
+  const { code, stdout } = await new Deno.Command(program, { args }).output();
+  if (code === 0) return new TextDecoder().decode(stdout).trim();
+  if (code === NO_SUCH_KEY) return null;
+  throw new FsError(EIO, `${program} ${args.join(" ")} has failed`);
+}
+
+/** As a login would get them now. Null: the number has another account than the token was made for. */
+async function lookUp({ uid, user }: TokenUser): Promise<Viewer | null> {
+  const name = (await outputOf("getent", "passwd", `${uid}`))?.split(":")[0] ?? null;
+  if (name !== user) return null;
+  const groups = name === null ? null : await outputOf("id", "-G", "--", name);
+  return { uid, gids: groups?.split(" ").map(Number) ?? [] };
+}
+
+export class HostSite implements Site {
+  readonly name = Deno.hostname();
+  readonly #monitor: Monitor;
+  readonly #viewers = new Map<string, Promise<Viewer | null>>();
+  #config: Config;
+  #opening: Opening | null = null;
+
+  constructor(private readonly configPath: string, readonly log: (line: string) => void) {
+    this.#monitor = new Monitor(log);
+    this.#config = readConfig(configPath);
+  }
+
+  now(): number {
+    return performance.now();
+  }
+
+  open(): Promise<Served & Disposable> {
+    this.#opening ??= new Opening(this.#reread(), this.#monitor, () => this.#opening = null);
+    return this.#opening.use();
+  }
+
+  #reread(): Config {
+    try {
+      this.#config = readConfig(this.configPath);
+      this.#monitor.clear("config");
+    } catch (e) {
+      this.#monitor.raise("config", `the last good configuration stays: ${survivable(e).message}`);
+    }
+    return this.#config;
+  }
+
+  viewerOf(user: TokenUser): Promise<Viewer | null> {
+    const key = `${user.uid} ${user.user}`;
+    if (!this.#viewers.has(key)) {
+      this.#viewers.set(key, lookUp(user));
+      setTimeout(() => this.#viewers.delete(key), GROUPS_MS);
+    }
+    return this.#viewers.get(key)!;
+  }
+}

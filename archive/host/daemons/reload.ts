@@ -1,0 +1,85 @@
+/**
+ * What an agent makes of its configuration, for as long as it serves one mount.
+ *
+ * Invariant: nothing of a new configuration is used before all of it was checked.
+ */
+
+import { packStatus } from "../../service/status/pack_status.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import type { Configured } from "../../base/env.ts";
+import { TargetError } from "../../base/errors.ts";
+import type { Target } from "../../base/target.ts";
+import { runningAgents } from "../../transfer/nodes/roster.ts";
+import type { Config } from "../../base/policy/config.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { requireOwned } from "../../stored/state/ownership.ts";
+import { EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { type HostEnv, requireOutside } from "../env.ts";
+import { OpenTargets } from "../open_targets.ts";
+
+/** A new target that hangs must not keep the next change of the file from being taken. */
+const CHECK_MS = 30_000;
+
+/** One host needs no `keeper`. A second one would take its own devices for the same drives. */
+export async function requireOneTapeHost(archive: Archive): Promise<void> {
+  const tape = archive.targets.values().find((target) => target.media !== undefined);
+  if (tape === undefined || archive.policy.keepers !== null) return;
+  const other = (await runningAgents(archive)).find(({ host }) => host !== Deno.hostname());
+  if (other === undefined) return;
+  const advice = `on all nodes, set keeper = "HOST" to the host with the tapes of ${tape.name}`;
+  throw new FsError(EINVAL, `an agent runs on ${other.host} too: ${advice}`);
+}
+
+async function requireUsable(archive: Archive, target: Target): Promise<void> {
+  if (target instanceof ElsewhereTarget) return;
+  const late = Promise.withResolvers<never>();
+  const silence = new TargetError(target.name, "unavailable", "it does not answer");
+  const timer = setTimeout(() => late.reject(silence), CHECK_MS);
+  await Promise.race([requireOwned(archive, target.name), late.promise])
+    .finally(() => clearTimeout(timer));
+}
+
+/** A file that was cut off may lack a target, and readers of what only that has would get EIO. */
+async function requireDrained(archive: Archive, names: readonly string[]): Promise<void> {
+  if (names.length === 0) return;
+  const { media } = await packStatus(archive);
+  const inUse = media.find(({ target, packs }) => names.includes(target) && packs > 0);
+  if (inUse === undefined) return;
+  const advice = "drain it first, or send SIGHUP to do without them";
+  throw new FsError(EINVAL, `target ${inUse.target} is left out, and has packs: ${advice}`);
+}
+
+export class Reloader implements AsyncDisposable {
+  readonly #open: OpenTargets;
+
+  constructor(private readonly env: HostEnv, private readonly archive: Archive) {
+    this.#open = new OpenTargets(env, env.volume.fsid);
+  }
+
+  readonly inForce = (): Configured => this.#open.inForce;
+
+  /** Puts `config` in force, unless it is unfit or `lastStep` throws. `isAsked`: by SIGHUP. */
+  async take(config: Config, isAsked: boolean, lastStep: () => Promise<void>): Promise<void> {
+    const { monitor, volume } = this.env, old = this.#open.config;
+    // First, since an alert says why a target that comes back is refused.
+    for (const name of config.targets.keys()) monitor.takeIn(name);
+    if (config.mount !== old.mount) {
+      throw new FsError(EINVAL, `mount: this agent serves ${old.mount} until it is restarted`);
+    }
+    await requireOutside(config, (await volume.mount.stat()).device);
+    const leftOut = [...old.targets.keys()].filter((name) => !config.targets.has(name));
+    if (!isAsked) await requireDrained({ ...this.archive, ...this.inForce() }, leftOut);
+    await this.#open.replace(config, async (next, changed) => {
+      const archive = { ...this.archive, ...next };
+      await requireOneTapeHost(archive);
+      for (const target of changed) await requireUsable(archive, target);
+      await lastStep();
+    });
+    for (const name of leftOut) monitor.leaveOut(name);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#open[Symbol.asyncDispose]();
+  }
+}

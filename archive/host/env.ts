@@ -1,0 +1,134 @@
+/** The archive's real surroundings, made from its configuration file. */
+
+import { dirname } from "node:path";
+import type { ArchiveEnv } from "../base/env.ts";
+import type { Monitor } from "../base/monitor.ts";
+import { isAmongHosts } from "../transfer/nodes/member.ts";
+import { type Config, IN_THE_VOLUME, parseConfig, type UserLookup } from "../base/policy/config.ts";
+import { sourceOpener } from "../stored/sources/open.ts";
+import { errnoOfCall } from "../stored/targets/disk_file.ts";
+import { ElsewhereTarget } from "../base/elsewhere.ts";
+import { inThreads } from "../stored/targets/hashing/hashers.ts";
+import { openTarget } from "../stored/targets/open.ts";
+import { DirectorySpool } from "../stored/targets/spool.ts";
+import type { Target } from "../base/target.ts";
+import { EINVAL, ENOENT, strerror } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
+import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
+import { localOffset } from "../../fs/sys/time_zone.ts";
+import { runtimePath } from "../../fs/sys/paths.ts";
+import type { Context } from "./context.ts";
+import { systemWallClock } from "./wall_clock.ts";
+
+export interface HostEnv extends ArchiveEnv, AsyncDisposable {
+  readonly config: Config;
+  readonly volume: MountedVolume;
+}
+
+/** A directory that is silent for so long, while the volume answers, is on another filesystem. */
+const PLACE_DEADLINE_MS = 3000;
+
+export function uidOf(name: string): number | null {
+  const { success, stdout } = new Deno.Command("id", { args: ["-u", "--", name] }).outputSync();
+  return success ? Number(new TextDecoder().decode(stdout)) : null;
+}
+
+export function configBytes(path: string): Uint8Array {
+  try {
+    return Deno.readFileSync(runtimePath(path));
+  } catch (e) {
+    const errno = errnoOfCall(e);
+    const hint = "; `scoutfs archive init --mount PATH --directory PATH` writes one";
+    throw new FsError(errno, `${path}: ${strerror(errno)}${errno === ENOENT ? hint : ""}`);
+  }
+}
+
+export const readConfig = (path: string, users: UserLookup = uidOf): Config =>
+  parseConfig(path, configBytes(path), users);
+
+/** Of the filesystem that has `path`, or would have it. */
+const deviceOf = (path: string): Promise<number> =>
+  Deno.stat(path).then(({ dev }) => dev, () => deviceOf(dirname(path)));
+
+/** The file's own check sees neither symbolic links nor bind mounts. */
+export async function requireOutside({ spool, index, targets }: Config, device: number) {
+  const places = new Map([["spool", spool]]);
+  if (index !== spool) places.set("index", index);
+  for (const [name, t] of targets) if ("directory" in t) places.set(`target ${name}`, t.directory);
+  for (const [name, t] of targets) if ("drives" in t) places.set(`target ${name}`, t.records);
+  for (const [name, t] of targets) {
+    if (t.encrypt) places.set(`the key of target ${name}`, t.encrypt);
+  }
+  const checks = places.entries().map(async ([what, path]) => {
+    if (await deviceOf(path) === device) {
+      throw new FsError(EINVAL, `${what}: ${path} ${IN_THE_VOLUME}`);
+    }
+  });
+  const late = Promise.withResolvers<void>(), timer = setTimeout(late.resolve, PLACE_DEADLINE_MS);
+  await Promise.race([Promise.all(checks), late.promise]).finally(() => clearTimeout(timer));
+}
+
+/** Tapes are the keeper's host's alone. A target opens no device before it is used. */
+export function asSeenFromHere(target: Target, { policy: { keepers } }: Config): Target {
+  if (target.media === undefined || keepers === null) return target;
+  if (keepers.length > 1) {
+    throw new FsError(EINVAL, `keeper: name only the host that has the tapes of ${target.name}`);
+  }
+  return isAmongHosts(Deno.hostname(), keepers)
+    ? target
+    : new ElsewhereTarget(target.name, keepers[0]);
+}
+
+/** From a configuration or its path. The mount is busy until the result is disposed of. */
+export async function openEnv(
+  from: Config | string,
+  monitor: Monitor,
+  { signal = new AbortController().signal, blocking = false } = {},
+): Promise<HostEnv> {
+  returnLargeBuffers();
+  const config = typeof from === "string" ? readConfig(from) : from;
+  await using opening = new AsyncDisposableStack();
+  const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
+  await requireOutside(config, (await volume.mount.stat()).device);
+  return { ...openTargets(config, monitor, signal, volume.fsid, opening.move()), volume };
+}
+
+/** All but the volume. `owner` keeps apart the locks of those who share a spool. */
+export function openTargets(
+  config: Config,
+  monitor: Monitor,
+  signal = new AbortController().signal,
+  owner = "no-volume",
+  opened = new AsyncDisposableStack(),
+): Omit<HostEnv, "volume"> {
+  const clock = systemWallClock(signal),
+    spool = new DirectorySpool(config.spool, owner, clock, config.index);
+  const around = { spool, clock, random: new SystemRandom(), monitor };
+  return {
+    config,
+    policy: config.policy,
+    targets: new Map(
+      config.targets.entries().map((
+        [name, t],
+      ) => [
+        name,
+        asSeenFromHere(
+          opened.use(openTarget(name, t, { ...around, runtimeDir: runtimeDir() })),
+          config,
+        ),
+      ]),
+    ),
+    ...around,
+    openSource: sourceOpener(around, opened),
+    hashers: inThreads,
+    zone: localOffset,
+    signal,
+    [Symbol.asyncDispose]: () => opened.disposeAsync(),
+  };
+}
+
+export const envOf = ({ options, monitor }: Context): Promise<HostEnv> =>
+  openEnv(options.config, monitor);

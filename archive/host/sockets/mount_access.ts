@@ -1,0 +1,19 @@
+/** Whether a user can reach the mount point at all. */
+
+import { dirname } from "node:path";
+import { maySearch, pathError, type Viewer } from "../../service/query/access.ts";
+import { ACCESS_ACL } from "../../stored/catalog/record.ts";
+import { aclText } from "../../service/query/tree/entry.ts";
+import { EACCES, EOPNOTSUPP } from "../../../format/errno.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import { openFile } from "../../../fs/live/file.ts";
+import { realPath } from "../../../fs/sys/paths.ts";
+
+/** The directories above the mount can keep a user from the whole volume. */
+export async function requireWayTo(mount: string, viewer: Viewer): Promise<void> {
+  for (let path = realPath(mount); path !== "/";) {
+    await using dir = await openFile(path = dirname(path), { blocking: true });
+    const acl = aclText(await dir.getXattr(ACCESS_ACL).catch(nullFor(EOPNOTSUPP)) ?? "");
+    if (!maySearch(viewer, { ...await dir.stat(), acl })) throw pathError(EACCES);
+  }
+}

@@ -1,0 +1,205 @@
+/**
+ * The agent's socket for the stage requests of ordinary users (request_client.ts).
+ *
+ * Invariant: the kernel says who asks. Whatever users send, and however slowly, it takes bounded memory
+ * and keeps no other user out.
+ */
+
+import { createServer, type Socket } from "node:net";
+import * as v from "valibot";
+import { renewed } from "../../base/env.ts";
+import { FairSlots } from "../../base/fair_slots.ts";
+import type { Viewer } from "../../service/query/access.ts";
+import type { Requests } from "../../service/requests/api.ts";
+import { VolumeRequests } from "../../service/requests/volume_requests.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { E2BIG, EBUSY, EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { MountEntry } from "../../../fs/sys/mount_table.ts";
+import { requireWayTo } from "./mount_access.ts";
+import { linesOf, listenAt, sendLine, viewerOf } from "./question_client.ts";
+import { type Answer, requestSocketOf } from "./request_client.ts";
+
+const MOST_PER_USER = 8, MOST_AT_ONCE = 128;
+/** Calls that take paths. Each can take tens of megabytes. */
+const LARGE_AT_ONCE = 3;
+const MOST_LINE_CHARS = 250_000, MOST_CANCELLED_CHARS = 16 << 20, ITEMS_PER_LINE = 256;
+/** For all that a user sends, and for her taking each line of the answer. */
+const PATIENCE_MS = 60_000;
+const RETRY_MS = 10_000;
+
+const CALL = v.variant("call", [
+  v.object({
+    call: v.literal("submit"),
+    options: v.object({ recursive: v.optional(v.boolean()), keepMs: v.optional(v.number()) }),
+  }),
+  v.object({ call: v.literal("list") }),
+  v.object({
+    call: v.picklist(["status", "files", "forget", "cancel", "cancelSome"]),
+    id: v.string(),
+  }),
+]);
+const PATH = v.object({
+  path: v.string(),
+  shown: v.optional(v.string()),
+  isListed: v.optional(v.boolean()),
+});
+
+/** One connection. */
+class Caller {
+  readonly #lines: AsyncIterator<string>;
+  #leftMs = PATIENCE_MS;
+
+  constructor(private readonly socket: Socket) {
+    this.#lines = linesOf(socket, MOST_LINE_CHARS)[Symbol.asyncIterator]();
+  }
+
+  async #patiently<T>(work: Promise<T>, ms = PATIENCE_MS): Promise<T> {
+    const timer = setTimeout(() => this.socket.destroy(), ms);
+    return await work.finally(() => clearTimeout(timer));
+  }
+
+  async send(answer: Answer): Promise<void> {
+    await this.#patiently(sendLine(this.socket, JSON.stringify(answer)));
+  }
+
+  async receive<T extends v.GenericSchema>(schema: T): Promise<v.InferOutput<T>> {
+    try {
+      const began = performance.now(),
+        line = await this.#patiently(this.#lines.next(), this.#leftMs);
+      this.#leftMs = Math.max(0, this.#leftMs - (performance.now() - began));
+      return v.parse(schema, JSON.parse(line.value));
+    } catch {
+      throw new FsError(
+        EINVAL,
+        "the agent does not understand the call: is it of another version?",
+      );
+    }
+  }
+
+  async *paths<T extends v.GenericSchema>(schema: T): AsyncIterable<v.InferOutput<T>> {
+    await this.send({ go: true });
+    for (let some; (some = await this.receive(v.array(schema))).length > 0;) yield* some;
+  }
+
+  /** Reads to the end: closing with unread input would lose her the last answer. */
+  async drain(): Promise<void> {
+    this.socket.end();
+    const all = async () => {
+      while (!(await this.#lines.next()).done);
+    };
+    await Promise.allSettled([this.#patiently(all())]);
+  }
+}
+
+export class RequestSocket implements AsyncDisposable {
+  readonly #server = createServer((socket) => void this.#accept(socket));
+  readonly #calls = new Map<Socket, { uid: number; done: Promise<void> }>();
+  readonly #large = new FairSlots(LARGE_AT_ONCE);
+  readonly #end = new AbortController();
+  readonly #timer = setInterval(() => this.#tend(), RETRY_MS);
+
+  constructor(private readonly archive: Archive, private readonly mount: MountEntry) {
+    this.#server.on("error", (e) => this.#warn(e));
+    this.#tend();
+  }
+
+  #tend(): void {
+    if (this.#server.listening) return;
+    listenAt(this.#server, requestSocketOf(this.mount), this.#end.signal).catch((e) =>
+      this.#warn(e)
+    );
+  }
+
+  #warn({ message }: Error): void {
+    if (this.#end.signal.aborted) return;
+    this.archive.monitor.log(`warning: a user cannot make requests: ${message}`);
+  }
+
+  #accept(socket: Socket): void {
+    socket.on("error", () => socket.destroy());
+    try {
+      const viewer = viewerOf(socket), { uid } = viewer, calls = this.#calls;
+      const own = calls.values().filter((call) => call.uid === uid).toArray().length;
+      if (own >= MOST_PER_USER || (own > 0 && calls.size >= MOST_AT_ONCE)) {
+        const busy: Answer = { errno: EBUSY, failure: "the agent is busy" };
+        return void socket.end(`${JSON.stringify(busy)}\n`, () => socket.destroy());
+      }
+      const done = this.#answer(socket, viewer).catch((e) => this.#warn(e)).finally(() => {
+        calls.delete(socket);
+        socket.destroy();
+      });
+      calls.set(socket, { uid, done });
+    } catch (e) {
+      this.#warn(e as Error);
+      socket.destroy();
+    }
+  }
+
+  async #answer(socket: Socket, viewer: Viewer): Promise<void> {
+    const caller = new Caller(socket), left = new AbortController(), items: unknown[] = [];
+    socket.on("close", () => left.abort());
+    const signal = AbortSignal.any([this.#end.signal, left.signal]);
+    const archive = { ...renewed(this.archive), signal };
+    const requests = new VolumeRequests(archive, viewer, this.mount.target);
+    try {
+      for await (const item of await this.#perform(requests, caller, viewer)) {
+        if (items.push(item) === ITEMS_PER_LINE) await caller.send({ items: items.splice(0) });
+      }
+      await caller.send({ items, isLast: true });
+    } catch (thrown) {
+      let e = thrown;
+      while (e instanceof SuppressedError) e = e.suppressed;
+      if (signal.aborted) return;
+      if (!(e instanceof FsError)) throw e;
+      await caller.send({ errno: e.errno, failure: e.message });
+    }
+    await caller.drain();
+  }
+
+  async #perform(
+    requests: Requests,
+    caller: Caller,
+    viewer: Viewer,
+  ): Promise<Iterable<unknown> | AsyncIterable<unknown>> {
+    const call = await caller.receive(CALL);
+    const inTurn = <T>(work: () => Promise<T>) => this.#large.run(work, viewer.uid, true);
+    switch (call.call) {
+      case "submit":
+        await requireWayTo(this.mount.target, viewer);
+        return [await inTurn(() => requests.submit(caller.paths(PATH), call.options))];
+      case "status":
+        return [await requests.status(call.id)];
+      case "list":
+        return await inTurn(() => requests.list());
+      case "files":
+        return requests.files(call.id);
+      case "cancelSome":
+        await inTurn(async () => requests.cancel(call.id, await bounded(caller.paths(v.string()))));
+        return [];
+      default:
+        await requests[call.call](call.id);
+        return [];
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    clearInterval(this.#timer);
+    this.#end.abort();
+    if (this.#server.listening) this.#server.close();
+    for (const socket of this.#calls.keys()) socket.destroy();
+    await Promise.all(this.#calls.values().map(({ done }) => done));
+  }
+}
+
+async function bounded(paths: AsyncIterable<string>): Promise<string[]> {
+  const all: string[] = [];
+  let chars = 0;
+  for await (const path of paths) {
+    if ((chars += path.length + 32) > MOST_CANCELLED_CHARS) {
+      throw new FsError(E2BIG, "too many paths are cancelled at once");
+    }
+    all.push(path);
+  }
+  return all;
+}

@@ -1,0 +1,21 @@
+/** The real clock of the archive. */
+
+import type { WallClock } from "../base/env.ts";
+
+/** A longer timer would fire at once. */
+const LONGEST_TIMER_MS = 2 ** 31 - 1;
+
+export function systemWallClock(signal: AbortSignal): WallClock {
+  const sleep = async (ms: number): Promise<void> => {
+    signal.throwIfAborted();
+    const { promise, resolve } = Promise.withResolvers<unknown>();
+    const timer = setTimeout(resolve, Math.max(0, Math.min(ms, LONGEST_TIMER_MS)));
+    signal.addEventListener("abort", resolve);
+    await promise;
+    clearTimeout(timer);
+    signal.removeEventListener("abort", resolve);
+    signal.throwIfAborted();
+    if (ms > LONGEST_TIMER_MS) await sleep(ms - LONGEST_TIMER_MS);
+  };
+  return { now: Date.now, sleep };
+}

@@ -1,0 +1,234 @@
+/**
+ * `find --deleted`: the names that restore points have lost, and that nothing has taken since.
+ *
+ * Invariant: a user's answer rests only on what she could have seen at the time when it happened. A new
+ * file or a new name in a directory that was closed to her by then changes nothing in it.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import { isUnfinished, type Span, STILL } from "../../stored/index/inodes.ts";
+import type { History, Point } from "../../transfer/history/history.ts";
+import { join, nameOf, namesOf, parentOf } from "../../transfer/history/paths.ts";
+import { isInHome } from "../../stored/state/home.ts";
+import type { Facts } from "./tree/entry.ts";
+import { mayList, maySearch, type Viewer } from "./access.ts";
+import type { Matcher } from "./matcher.ts";
+import { factsOf } from "./past.ts";
+
+/** The directories whose place is remembered. Files are mostly deleted beside each other. */
+const MOST_PLACES = 10_000;
+
+type Link = InodeRecord["links"][number];
+
+/** An inode has a name in the directory `parent`. */
+interface Use extends Span {
+  readonly parent: number;
+  readonly ino: number;
+}
+
+export interface Deleted {
+  /** From the path of the question. Its directories have the names that they had last. */
+  readonly below: string;
+  readonly facts: Facts;
+  /** The last point with it, and the time of the first without it. */
+  readonly last: Point;
+  readonly time: number;
+}
+
+/** The directories of all points, as one user sees them from the path of a question: the start. */
+class Places {
+  readonly #known = new Map<string, unknown>();
+
+  constructor(
+    private readonly history: History,
+    private readonly viewer: Viewer,
+    private readonly path: string,
+  ) {}
+
+  /** Whether she could see the inode at the path at any time: a folder may have been renamed. */
+  isStart({ era }: Point, ino: number): boolean {
+    const starts = this.#remembered(`starts ${era}`, () => {
+      const seen = this.history.holders(era, this.path)
+        .filter((holder) => this.#endsOf(era, holder).some((p) => this.#couldReach(p, this.path)));
+      return new Set(seen.map(({ ino }) => ino));
+    });
+    return starts.has(ino);
+  }
+
+  /** For a file with several names, of which the path is one. */
+  isNameOfStart({ era }: Point, [dir, name]: Link): boolean {
+    return name === nameOf(this.path) &&
+      this.history.holders(era, parentOf(this.path)).some(({ ino }) => ino === dir);
+  }
+
+  /** Whether she could have used a name in the directory. */
+  couldSearch(point: Point, dir: number): boolean {
+    return this.viewer.uid === 0 || this.#remembered(
+      `search ${point.nr} ${dir}`,
+      () => this.#upFrom(point, dir)?.every((up) => maySearch(this.viewer, factsOf(up))) ?? false,
+    );
+  }
+
+  /** Whether she could have noticed that a name in the directory was gone at the next point. */
+  couldSeeEnd(last: Point, next: Point, dir: number): boolean {
+    if (this.viewer.uid === 0) return true;
+    return this.#remembered(`end ${last.nr} ${dir}`, () => {
+      const left = this.#upFrom(last, dir)?.find(({ ino }) => this.history.recordAt(next, ino));
+      return left !== undefined && this.couldSearch(next, left.ino);
+    });
+  }
+
+  /** Whether she could have seen something take the name after the point `last`, or sees it at `path`. */
+  wasTaken(last: Point, link: Link, path: string): boolean {
+    const { history, history: { points: { newest } } } = this;
+    const isSeen = ({ parent, ...span }: Use) =>
+      span.until > last.nr + 1 &&
+      this.#endsOf(last.era, span).some((point) => this.couldSearch(point, parent));
+    return this.#usesOf(last, link).some(isSeen) ||
+      history.recordOfPath(newest!, path)?.isFormer === false && this.#couldReach(newest!, path);
+  }
+
+  /** Of a name in a directory, and in those that have taken its place since it was deleted. */
+  #usesOf(point: Point, [dir, name]: Link): Use[] {
+    const { history } = this, newest = history.points.eras.get(point.era)!.last;
+    const names = [name], passed = new Set<number>();
+    let top = dir;
+    for (let at = point; !passed.has(top) && history.recordAt(at, top) !== null;) {
+      passed.add(top);
+      const last = history.lastWith(at, top);
+      if (last.nr === newest.nr) break;
+      if (this.couldSearch(last, top)) at = last;
+      const [parent, own] = history.recordAt(at, top)!.links[0] ?? [top, ""];
+      names.unshift(own);
+      top = parent;
+    }
+    let uses: Use[] = [{ parent: top, ino: top, since: 0, until: STILL }];
+    for (const one of names) {
+      uses = uses.flatMap((above) =>
+        history.usesOfName(point, above.ino, one).map(({ ino, since, until }) => ({
+          parent: above.ino,
+          ino,
+          since: Math.max(since, above.since),
+          until: Math.min(until, above.until),
+        }))
+      ).filter(({ since, until }) => since < until);
+    }
+    return uses;
+  }
+
+  /**
+   * The directory's path from the start. Null if it lay elsewhere at the point, or she could not list it.
+   * It follows the renames since then, as long as they lead to where she could still list it.
+   */
+  pathOf(point: Point, dir: number): string | null {
+    return this.#remembered(`path ${point.nr} ${dir}`, () => {
+      if (this.#depthOf(point, dir) === null) return null;
+      const names: string[] = [];
+      for (let [at, ino] = [point, dir]; this.#depthOf(at, ino) !== 0;) {
+        const last = this.history.lastWith(at, ino);
+        if (this.#depthOf(last, ino)) at = last;
+        const [[parent, name]] = this.history.recordAt(at, ino)!.links;
+        names.push(name);
+        ino = parent;
+      }
+      return names.reverse().join("/");
+    });
+  }
+
+  /** How far below the start the directory was. Null if it lay elsewhere, or she could not list it. */
+  #depthOf(point: Point, dir: number): number | null {
+    return this.#remembered(`depth ${point.nr} ${dir}`, () => {
+      const all = this.#upFrom(point, dir) ?? [];
+      const depth = all.findLastIndex(({ ino }) => this.isStart(point, ino));
+      const may = (up: InodeRecord, i: number) =>
+        (i <= depth ? mayList : maySearch)(this.viewer, factsOf(up));
+      return depth < 0 || !all.every(may) || isInHome(all.at(-2)?.links[0][1] ?? "") ? null : depth;
+    });
+  }
+
+  /** Whether she could have asked if the path exists. */
+  #couldReach(point: Point, path: string): boolean {
+    let dir = "";
+    return this.viewer.uid === 0 || namesOf(path).every((name) => {
+      const found = this.history.recordOfPath(point, dir);
+      dir = join(dir, name);
+      return found?.isFormer === false && maySearch(this.viewer, factsOf(found.record));
+    });
+  }
+
+  /** The first and the last point of a span. */
+  #endsOf(era: number, { since, until }: Span): Point[] {
+    const { points } = this.history, { first, last } = points.eras.get(era)!;
+    return [Math.max(since, first.nr), Math.min(until - 1, last.nr)].map((nr) => points.at(nr)!);
+  }
+
+  /** The directory and all above it. Null if they do not lead to the root. */
+  #upFrom(point: Point, dir: number): InodeRecord[] | null {
+    const all = new Map<number, InodeRecord>();
+    for (let ino: number | undefined = dir; ino !== undefined && !all.has(ino);) {
+      const record: InodeRecord | null = this.history.recordAt(point, ino);
+      if (record === null) return null;
+      all.set(ino, record);
+      if (ino === ROOT_INO) return [...all.values()];
+      ino = record.links[0]?.[0];
+    }
+    return null;
+  }
+
+  #remembered<T>(key: string, find: () => T): T {
+    if (this.#known.has(key)) return this.#known.get(key) as T;
+    const found = find();
+    if (this.#known.size >= MOST_PLACES) this.#known.clear();
+    this.#known.set(key, found);
+    return found;
+  }
+}
+
+/**
+ * What was deleted after `since`, the earliest first: a file that an editor has replaced is no deletion.
+ * It reads only the records that have ended since then.
+ */
+export function* deletedBelow(
+  history: History,
+  viewer: Viewer,
+  { path, since }: { path: string; since: number },
+  passes: (name: string, facts: Facts) => boolean = () => true,
+): Generator<Deleted> {
+  const { points } = history, places = new Places(history, viewer, path);
+  if (points.newest === undefined) {
+    throw new FsError(ENOENT, "the archive has no restore point yet");
+  }
+  const first = points.from().find(({ time }) => time > since);
+  for (const { record, links, until } of first === undefined ? [] : history.deletedFrom(first)) {
+    const last = points.at(until - 1)!, next = points.at(until)!, facts = factsOf(record);
+    for (const link of isUnfinished(record) ? [] : links) {
+      const [parent, name] = link;
+      if (!passes(name, facts)) continue;
+      const isStart = places.isStart(last, record.ino) && places.couldSearch(last, parent) &&
+        (record.links.length === 1 || places.isNameOfStart(last, link));
+      const dir = isStart ? "" : places.pathOf(last, parent);
+      if (dir === null || !places.couldSeeEnd(last, next, parent)) continue;
+      const below = isStart ? "" : join(dir, name);
+      if (!places.wasTaken(last, link, join(path, below))) {
+        yield { below, facts, last, time: next.time };
+      }
+    }
+  }
+}
+
+/** Returns the newest point's time. */
+export async function findDeleted(
+  history: History,
+  viewer: Viewer,
+  question: { path: string; since: number },
+  matcher: Matcher,
+): Promise<number> {
+  const passes = (name: string, facts: Facts) => matcher.passes(name, facts);
+  for (const { below, facts, time } of deletedBelow(history, viewer, question, passes)) {
+    await matcher.add(below, facts, time);
+  }
+  return history.points.newest!.time;
+}

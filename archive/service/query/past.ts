@@ -1,0 +1,85 @@
+/**
+ * `find --at`, from the index of the catalog. A user sees what the directories of that time let her
+ * see.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { EACCES, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { ACCESS_ACL, type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import { isUnfinished } from "../../stored/index/inodes.ts";
+import type { History, Point } from "../../transfer/history/history.ts";
+import { consult, type Consulted } from "../../transfer/history/load.ts";
+import { join, nameOf, namesOf } from "../../transfer/history/paths.ts";
+import type { RestoreEvent } from "../../transfer/history/results.ts";
+import { type Archive, isInHome } from "../../stored/state/home.ts";
+import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import { findSources } from "../../stored/state/sources.ts";
+import { newestStamp } from "../../stored/state/stamp.ts";
+import { aclText, bounded, boundedTime, type Facts, packsText } from "./tree/entry.ts";
+import { mayList, maySearch, pathError, type Viewer } from "./access.ts";
+import type { Matcher } from "./matcher.ts";
+import { descend } from "./walk.ts";
+
+/** A search stays outside of `consult`, since what it has sent cannot be taken back for a second try. */
+export async function consultPast(archive: Archive, viewer: Viewer): Promise<Consulted<void>> {
+  // These lines can name any user's files.
+  const tell = ({ message }: RestoreEvent) => viewer.uid === 0 && archive.monitor.log(message);
+  const reading = { env: archive, sources: await findSources(archive), tell, mayThaw: false };
+  const consulted = await consult(reading, { replays: false }, () => Promise.resolve());
+  const { history } = consulted.inventory;
+  if (history.lostEnd !== null || history.points.damages().size > 0) {
+    archive.monitor.log("warning: the answer may lack files: some restore points cannot be read");
+  }
+  return consulted;
+}
+
+/** The catalog does not know what was offline. */
+export function factsOf(record: InodeRecord): Facts {
+  const { ino, mode, uid, gid, size, project = "0" } = record, xattrs = new Map(record.xattrs);
+  const stamp = newestStamp(xattrs), isCopied = `${stamp?.dataVersion}` === record.version;
+  const [atime, mtime, ctime] = [record.atime, record.mtime, record.ctime]
+    .map((time) => boundedTime(timeOf(time)));
+  return {
+    ...{ ino, mode, uid, gid, project, size: bounded(size), atime, mtime, ctime, offline: 0 },
+    acl: isDirectory(record) ? aclText(xattrs.get(ACCESS_ACL)) : "",
+    uncopied: Number(isFile(record) && size > 0 && !isCopied),
+    packs: packsText(stamp?.pieces),
+  };
+}
+
+/** Fails as `stat` would have then. */
+function recordOfPath(history: History, viewer: Viewer, point: Point, path: string): InodeRecord {
+  let record = history.recordAt(point, ROOT_INO), at = "";
+  for (const name of namesOf(path)) {
+    if (record === null) break;
+    if (!maySearch(viewer, factsOf(record))) throw pathError(EACCES);
+    const found = history.recordOfPath(point, at = join(at, name));
+    record = found?.isFormer === false ? found.record : null;
+  }
+  if (record === null) throw new FsError(ENOENT, "it is not in the restore point of that time");
+  if (isDirectory(record) && !mayList(viewer, factsOf(record))) throw pathError(EACCES);
+  return record;
+}
+
+/** Returns the time of the point that it has used. */
+export async function findAt(
+  history: History,
+  viewer: Viewer,
+  { path, at }: { path: string; at: number },
+  matcher: Matcher,
+): Promise<number> {
+  const point = history.points.from().filter(({ time, partial }) => time <= at && !partial)
+    .reduce<Point | null>((a, b) => a === null || b.time >= a.time ? b : a, null);
+  if (point === null) throw new FsError(ENOENT, "no restore point is as old as that");
+  const start = recordOfPath(history, viewer, point, path);
+  await descend<[string, InodeRecord]>(["", start], async ([below, record]) => {
+    const facts = factsOf(record);
+    if (matcher.passes(nameOf(below || path), facts)) await matcher.add(below, facts);
+    if (!isDirectory(record) || !mayList(viewer, facts)) return [];
+    return history.children(point, record.ino)
+      .filter(([name, child]) => !isUnfinished(child) && !isInHome(join(join(path, below), name)))
+      .map(([name, child]) => [join(below, name), child]);
+  });
+  return point.time;
+}

@@ -1,0 +1,72 @@
+/**
+ * The largest directories of the tree, for a treemap. It reads only their totals, and looks at a bounded
+ * number of them, so its cost does not follow the number of files.
+ */
+
+import { unescaped } from "../../../base/tables.ts";
+import type { Usage } from "../question.ts";
+import { usageOf } from "../usage.ts";
+import type { TreeView } from "../walk.ts";
+import type { Entry } from "../tree/entry.ts";
+import { addSums, type Sums } from "../tree/totals.ts";
+
+export interface Tile {
+  /** Its place among the tiles, which is before this one's. Null for the root. */
+  readonly parent: number | null;
+  /** Of a directory. Null: the rest of the parent, which is in no other tile. */
+  readonly name: string | null;
+  readonly usage: Usage;
+}
+
+export interface TreemapLimits {
+  readonly tiles: number;
+  /** So that one deep tree does not take all tiles. */
+  readonly depth: number;
+  /** The subdirectories that are looked at: of one directory, and of all. */
+  readonly looksInOne: number;
+  readonly looks: number;
+}
+
+const LIMITS: TreemapLimits = { tiles: 1000, depth: 8, looksInOne: 20_000, looks: 100_000 };
+
+interface Directory {
+  readonly parent: number | null;
+  readonly depth: number;
+  readonly entry: Entry;
+  readonly sums: Sums;
+}
+
+const bytesOf = ({ sums: [, bytes] }: Directory): number => Number(bytes);
+
+/** Each comes after its parent. */
+function largestDirectories(view: TreeView, limits: TreemapLimits): Directory[] {
+  const sumsOf = ({ ino }: Entry) => view.tree.totals.of(ino, ["project"]).all;
+  const root = view.entryAt(""), taken: Directory[] = [];
+  let due: Directory[] = [{ parent: null, depth: 0, entry: root, sums: sumsOf(root) }];
+  for (let looks = limits.looks; due.length > 0;) {
+    const dir = due.shift()!, parent = taken.push(dir) - 1;
+    const most = dir.depth < limits.depth ? Math.min(looks, limits.looksInOne) : 0;
+    for (const entry of Iterator.from(view.subdirectoriesOf(dir.entry)).take(most)) {
+      due.push({ parent, depth: dir.depth + 1, entry, sums: sumsOf(entry) });
+      looks--;
+    }
+    due = due.filter((one) => bytesOf(one) > 0).sort((a, b) => bytesOf(b) - bytesOf(a))
+      .slice(0, limits.tiles - taken.length);
+  }
+  return taken;
+}
+
+/** The tiles within a tile add up to it. A file counts once for each of its names. */
+export function treemapOf(view: TreeView, limits = LIMITS): Tile[] {
+  const dirs = largestDirectories(view, limits), rests = new Map<number, Sums>();
+  const tiles = dirs.map(({ parent, entry, sums }): Tile => {
+    if (parent !== null) {
+      rests.set(parent, addSums(rests.get(parent) ?? [...dirs[parent].sums], sums, -1));
+    }
+    return { parent, name: unescaped(entry.name), usage: usageOf(sums) };
+  });
+  for (const [parent, sums] of rests) {
+    if (sums[1] > 0) tiles.push({ parent, name: null, usage: usageOf(sums) });
+  }
+  return tiles;
+}

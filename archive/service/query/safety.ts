@@ -1,0 +1,44 @@
+/** Tells an ordinary user how safe the files are that she may read. */
+
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { ACCESS_ACL } from "../../stored/catalog/record.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { safetyOf } from "../../stored/copies/safety.ts";
+import { survey } from "../../stored/copies/survey.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { Coverage } from "../../stored/state/pins.ts";
+import { mayList, mayRead, maySearch, type Viewer } from "./access.ts";
+import type { Send } from "./question.ts";
+import { aclText, type Rights } from "./tree/entry.ts";
+
+const BATCH = 1024;
+
+const rightsOf = (info: InodeInfo): Rights => (
+  { ...info, acl: aclText(info.xattrs.get(ACCESS_ACL) ?? "") }
+);
+
+/** Other inodes are left out, as if they did not exist. */
+export async function tellSafety(
+  archive: Archive,
+  viewer: Viewer,
+  inos: readonly number[],
+  send: Send,
+): Promise<void> {
+  for (const batch of batchesOf(inos, BATCH)) {
+    const { files } = await survey(archive, batch.map((ino) => ({ ino })));
+    const above = await Coverage.of(archive, files.map(({ info }) => info));
+    const open = new Set(above.directories.filter((dir) => maySearch(viewer, rightsOf(dir))));
+    const copies = await Copies.of(archive);
+    for (const file of files) {
+      const { info } = file, lines = above.linesOf(info);
+      // She could try all numbers, and must not learn of files whose names she cannot know.
+      const isKnown = info.uid === viewer.uid ||
+        lines.some(([parent]) => open.has(parent) && mayList(viewer, rightsOf(parent)));
+      const isReached = lines.some((line) => line.every((dir) => open.has(dir)));
+      if (!isKnown || !isReached || !mayRead(viewer, rightsOf(info))) continue;
+      const { level, copies: states } = await safetyOf(copies, file);
+      await send({ ino: info.ino, safety: level, copies: states });
+    }
+  }
+}

@@ -1,0 +1,140 @@
+/**
+ * `du`: a directory's totals, less what the user may not see, and less further names of the same file.
+ * It goes only into the directories whose totals say that they have either.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { S_IFMT, S_IFREG } from "../../../format/linux.ts";
+import { unescaped } from "../../base/tables.ts";
+import { InodeSet } from "../../stored/catalog/inode_set.ts";
+import { DAY_MS } from "../../base/policy/units.ts";
+import { type Entry, NO_PARENT } from "./tree/entry.ts";
+import { addSums, type Dimension, noSums, rightsOfKey, type Sums, Totals } from "./tree/totals.ts";
+import { mayList } from "./access.ts";
+import { type Grouping, type Reply, type Send, UNLINKED, type Usage } from "./question.ts";
+import { descend, type TreeView } from "./walk.ts";
+
+/** Each age with the days that it ends at, counted in whole days of UTC since the last modification. */
+const AGES = [
+  ["under 7 days", 7],
+  ["7 to 30 days", 30],
+  ["30 to 90 days", 90],
+  ["90 days to 1 year", 365],
+  ["1 to 3 years", 3 * 365],
+  ["3 to 10 years", 10 * 365],
+  ["over 10 years", Infinity],
+] as const;
+
+export function usageOf(sums: Sums): Usage {
+  const [files, bytes, offlineFiles, offlineBytes, uncopiedFiles, uncopiedBytes, allocatedBytes] =
+    sums.map(Number);
+  return { files, bytes, offlineFiles, offlineBytes, uncopiedFiles, uncopiedBytes, allocatedBytes };
+}
+
+class Counter {
+  /** The directories that were left out. */
+  unreadable = 0;
+  readonly #seen = new InodeSet();
+  readonly #dimensions: Dimension[];
+
+  constructor(private readonly view: TreeView, dimension: Dimension) {
+    this.#dimensions = ["project", "linked", dimension];
+    if (view.viewer.uid !== 0) this.#dimensions.push("rights");
+  }
+
+  storedOf({ ino }: Entry): Totals {
+    return this.view.tree.totals.of(ino, this.#dimensions);
+  }
+
+  /** Of a directory and all below it, without the files that an earlier call has counted. */
+  async count(start: Entry): Promise<Totals> {
+    const { view, view: { viewer } } = this, totals = new Totals();
+    await descend(start, (dir) => {
+      const stored = this.storedOf(dir);
+      if (dir === start) totals.addAll(stored);
+      if (!mayList(viewer, dir)) {
+        this.unreadable++;
+        totals.addAll(stored, -1);
+        return [];
+      }
+      const hasLinked = stored.by("linked").length > 0;
+      if (hasLinked) totals.addAll(this.repeatedIn(dir), -1);
+      const hasHidden = stored.by("rights").some(([key]) => !mayList(viewer, rightsOfKey(key)));
+      return hasLinked || hasHidden ? view.subdirectoriesOf(dir) : [];
+    });
+    return totals;
+  }
+
+  /** The files in the directory itself that were counted under another name. */
+  repeatedIn({ ino }: Entry): Totals {
+    const totals = new Totals(), isLinked = `links > 1 AND mode & ${S_IFMT} = ${S_IFREG}`;
+    for (const entry of this.view.tree.entriesIn(ino, false, [isLinked])) {
+      if (this.#seen.has(entry.ino)) totals.addEntry(entry);
+      else this.#seen.add(entry.ino);
+    }
+    return totals;
+  }
+}
+
+/** Files without a name count in the volume's root. A user sees her own. */
+function unlinkedBelow({ tree, viewer: { uid } }: TreeView, start: Entry): Totals {
+  const totals = new Totals();
+  if (start.ino !== ROOT_INO) return totals;
+  for (const entry of tree.entriesIn(NO_PARENT, false, ["? IN (0, uid)", uid])) {
+    totals.addEntry(entry);
+  }
+  return totals;
+}
+
+/** Returns the sums of all. */
+async function byDirectory(view: TreeView, counter: Counter, start: Entry, send: Send) {
+  const stored = counter.storedOf(start), own = stored.all, all = noSums();
+  if (stored.by("linked").length > 0) addSums(own, counter.repeatedIn(start).all, -1);
+  for (const dir of view.subdirectoriesOf(start)) {
+    const sums = (await counter.count(dir)).all;
+    addSums(own, counter.storedOf(dir).all, -1);
+    addSums(all, sums);
+    if (mayList(view.viewer, dir)) await send({ key: unescaped(dir.name), usage: usageOf(sums) });
+  }
+  if (own[0] > 0) await send({ key: ".", usage: usageOf(own) });
+  const unlinked = unlinkedBelow(view, start).all;
+  if (unlinked.some(Boolean)) await send({ key: UNLINKED, usage: usageOf(unlinked) });
+  return addSums(addSums(all, own), unlinked);
+}
+
+export function byAge(days: [string, Sums][], now: number): [string, Sums][] {
+  const today = Math.floor(now / DAY_MS), sums = AGES.map(noSums);
+  for (const [day, one] of days) {
+    addSums(sums[AGES.findIndex(([, end]) => today - +day < end)], one);
+  }
+  return AGES.flatMap(([age], i) => sums[i].some(Boolean) ? [[age, sums[i]]] : []);
+}
+
+async function count(view: TreeView, path: string, by: Grouping, now: number, send: Send) {
+  const dimension = by === "age" ? "day" : by === "dir" ? "project" : by;
+  const start = view.entryAt(path), counter = new Counter(view, dimension);
+  const sendTotal = (sums: Sums) => send({ total: usageOf(sums), unreadable: counter.unreadable });
+  if (by === "dir" && start.isDir) {
+    return await sendTotal(await byDirectory(view, counter, start, send));
+  }
+  const totals = start.isDir ? await counter.count(start) : new Totals();
+  if (!start.isDir) totals.addEntry(start);
+  totals.addAll(unlinkedBelow(view, start));
+  const groups = by === "age"
+    ? byAge(totals.by("day"), now)
+    : totals.by(dimension).sort(([, a], [, b]) => Number(b[1] - a[1]));
+  for (const [key, sums] of by === "dir" ? [] : groups) await send({ key, usage: usageOf(sums) });
+  await sendTotal(totals.all);
+}
+
+/**
+ * All totals are of one moment: one that came off later than it was added would leave the size of a hidden
+ * file. Nothing is sent meanwhile, since a slow reader would keep the index from emptying its log.
+ */
+export async function du(view: TreeView, path: string, by: Grouping, now: number, send: Send) {
+  const { db } = view.tree, replies: Reply[] = [];
+  db.beginSnapshot();
+  await count(view, path, by, now, (reply) => void replies.push(reply))
+    .finally(() => db.endSnapshot());
+  for (const reply of replies) await send(reply);
+}

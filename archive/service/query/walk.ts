@@ -1,0 +1,49 @@
+/** Finds a path in the tree index, and goes through the directories below it. */
+
+import { EACCES, ENOENT, ENOTDIR } from "../../../format/errno.ts";
+import { unescaped } from "../../base/tables.ts";
+import { join, namesOf } from "../../transfer/history/paths.ts";
+import { type Entry, NO_PARENT } from "./tree/entry.ts";
+import type { TreeIndex } from "./tree/tree_index.ts";
+import { mayList, maySearch, pathError, type Viewer } from "./access.ts";
+
+/** The tree as one user sees it. The archive's own directory, `home`, is not part of it. */
+export class TreeView {
+  constructor(readonly tree: TreeIndex, readonly viewer: Viewer, private readonly home: number) {}
+
+  /** Fails as `stat` would, and for a directory that she may not list. */
+  entryAt(path: string): Entry {
+    let entry = this.tree.lookup(NO_PARENT, "");
+    for (const name of namesOf(path)) {
+      if (entry === undefined) break;
+      if (!entry.isDir) throw pathError(ENOTDIR);
+      if (!maySearch(this.viewer, entry)) throw pathError(EACCES);
+      entry = this.tree.lookup(entry.ino, name);
+    }
+    if (entry === undefined || entry.ino === this.home) throw pathError(ENOENT);
+    if (entry.isDir && !mayList(this.viewer, entry)) throw pathError(EACCES);
+    return entry;
+  }
+
+  subdirectoriesOf({ ino }: Entry): Iterable<Entry> {
+    return this.tree.entriesIn(ino, true, ["ino <> ?", this.home]);
+  }
+
+  *childrenOf([path, dir]: [string, Entry]): Generator<[string, Entry]> {
+    for (const child of this.subdirectoriesOf(dir)) {
+      yield [join(path, unescaped(child.name)), child];
+    }
+  }
+}
+
+/** Calls `visit` for `start` and all that it returns, depth first. Trees can be deeper than the stack. */
+export async function descend<T>(
+  start: T,
+  visit: (one: T) => Iterable<T> | Promise<Iterable<T>>,
+): Promise<void> {
+  for (const open = [Iterator.from([start])]; open.length > 0;) {
+    const { done, value } = open.at(-1)!.next();
+    if (done) open.pop();
+    else open.push(Iterator.from(await visit(value)));
+  }
+}

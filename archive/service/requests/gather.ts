@@ -1,0 +1,134 @@
+/**
+ * Finds the files that a user asks for, and adds up what holding them would take. It changes nothing.
+ *
+ * Invariant: the list has only files that she may read, by paths that she could have found by herself.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import { EACCES, EISDIR, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { InodeSet } from "../../stored/catalog/inode_set.ts";
+import { mayList, mayRead, pathError, type Viewer } from "../query/access.ts";
+import { bytesLacking } from "../../transfer/stage/stage_file.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import { holdLookup } from "../../stored/state/requests.ts";
+import type { Demand } from "./limits.ts";
+import { NewList } from "./list.ts";
+import { rightsOf } from "./paths.ts";
+
+const BATCH = 1024;
+
+/** What a path has led to. */
+export interface Named {
+  readonly shown: string;
+  readonly found: InodeInfo | FsError;
+  /** It was not typed, so what is no regular file is left out without a word. */
+  readonly isListed?: boolean | undefined;
+}
+
+export class Gathering {
+  readonly list = new NewList();
+  readonly asked = { files: 0, bytes: 0 };
+  /** What is to be fetched. */
+  readonly offline = { files: 0, bytes: 0 };
+  readonly demand = {
+    files: 0,
+    offlineFiles: 0,
+    space: 0,
+    newSpace: 0,
+    newSpaceOfUser: 0,
+  } satisfies Demand;
+  readonly #seen = new InodeSet();
+  readonly #dirs: { ino: number; shown: string }[] = [];
+
+  /** `check` is called after each batch, and throws to refuse the request. */
+  constructor(
+    private readonly archive: Archive,
+    private readonly viewer: Viewer,
+    private readonly options: { readonly recursive: boolean; readonly deviceBytes: number },
+    private readonly check: (demand: Demand) => Promise<void>,
+  ) {}
+
+  /** With all below the directories among them. */
+  async add(named: readonly Named[]): Promise<void> {
+    const { volume, home } = this.archive, below: { ino: number; shown: string }[] = [];
+    const addBelow = async () => {
+      const some = below.splice(0), infos = await volume.describe(some.map(({ ino }) => ino));
+      const all = some.map(({ shown }, i) => ({ shown, found: infos[i], isListed: true }));
+      await this.#addBatch(all.filter(({ found }) => !isGone(found)), true);
+    };
+    await this.#addBatch(named, false);
+    while (this.#dirs.length > 0) {
+      const { ino: dir, shown } = this.#dirs.pop()!, prefix = shown.replace(/\/*$/, shown && "/");
+      try {
+        for await (const entries of volume.list(dir)) {
+          for (const { ino, name } of entries) {
+            if (ino !== home.ino) below.push({ ino, shown: prefix + name });
+          }
+          if (below.length >= BATCH) await addBelow();
+        }
+      } catch (e) {
+        if (!isGone(e)) throw e;
+      }
+      if (this.#dirs.length === 0 && below.length > 0) await addBelow();
+    }
+  }
+
+  async #addBatch(named: readonly Named[], areBelow: boolean): Promise<void> {
+    const { archive, viewer, demand } = this, files: InodeInfo[] = [];
+    archive.signal.throwIfAborted();
+    for (const { shown, found, isListed } of named) {
+      const failure = found instanceof FsError ? found.message : this.#failureOf(found, isListed);
+      if (found instanceof FsError || failure !== null) {
+        this.#append({ path: shown, ino: 0, version: "", bytes: 0, wasOnline: false }, failure!);
+        continue;
+      }
+      const { ino, size, offlineBlocks } = found, isNew = !this.#seen.has(ino);
+      this.#seen.add(ino);
+      if (isDirectory(found) && isNew && this.options.recursive) this.#dirs.push({ ino, shown });
+      // Each path that was given gets its answer, also if two lead to one file.
+      if (!isFile(found) || (!isNew && areBelow)) continue;
+      this.#append({
+        path: shown,
+        ino,
+        version: `${found.dataVersion}`,
+        bytes: size,
+        wasOnline: offlineBlocks === 0,
+      });
+      if (isNew) files.push(found);
+    }
+    const holdersOf = await holdLookup(archive, files);
+    for (const info of files) {
+      const space = info.onlineBlocks * SM_SIZE + bytesLacking(info), found = holdersOf(info);
+      if (info.offlineBlocks > 0) demand.offlineFiles = ++this.offline.files;
+      this.offline.bytes += Math.min(info.size, info.offlineBlocks * SM_SIZE);
+      // It will fail by itself.
+      if (space > this.options.deviceBytes) continue;
+      const holders = found instanceof FsError ? [] : found.filter(({ head }) => head.hasShare);
+      demand.space += space;
+      if (holders.length === 0) demand.newSpace += space;
+      if (!holders.some(({ head }) => head.uid === viewer.uid)) demand.newSpaceOfUser += space;
+    }
+    await this.check(demand);
+  }
+
+  #append(...[entry, failure]: Parameters<NewList["add"]>): void {
+    this.list.add(entry, failure);
+    this.demand.files = ++this.asked.files;
+    this.asked.bytes += entry.bytes;
+  }
+
+  #failureOf(info: InodeInfo, isListed = false): string | null {
+    const { viewer, options: { recursive } } = this;
+    if (isFile(info)) return mayRead(viewer, rightsOf(info)) ? null : DENIED;
+    if (isDirectory(info) && recursive) return mayList(viewer, rightsOf(info)) ? null : DENIED;
+    if (isListed) return null;
+    return isDirectory(info) ? pathError(EISDIR).message : "it is not a regular file";
+  }
+}
+
+const DENIED = pathError(EACCES).message;
+
+const isGone = (e: unknown): boolean => e instanceof FsError && e.errno === ENOENT;

@@ -1,0 +1,98 @@
+/**
+ * Root's `stage`: a request that its own process serves, so that it needs no agent.
+ *
+ * Invariant: only a process that ends in order leaves its request to the agents. One that is interrupted
+ * must not have them fetch the rest.
+ */
+
+import { EDQUOT, ENOSPC } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { survivable } from "../../base/errors.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import type { Agent } from "../../transfer/agent.ts";
+import { surveyTrees, type Tell, unreadableOutcome } from "../../stored/copies/survey.ts";
+import { ROOT } from "../query/access.ts";
+import type { Listed } from "../../transfer/stage/plan.ts";
+import { Stager } from "../../transfer/stage/stager.ts";
+import { Coverage } from "../../stored/state/pins.ts";
+import type { Named } from "./gather.ts";
+import { createRequest, gather } from "./records.ts";
+import { Serving } from "./serving.ts";
+
+const BATCH = 1024;
+
+export interface Staging extends AsyncDisposable {
+  /** Tries all files that are left. */
+  round(tell: Tell): Promise<void>;
+  /** Leaves the rest to the agents. */
+  end(): Promise<void>;
+}
+
+async function* named(agent: Agent, roots: readonly number[]): AsyncIterable<Named[]> {
+  for (const inos of batchesOf(roots, BATCH)) {
+    const all = await agent.volume.describe(inos);
+    const coverage = await Coverage.of(
+      agent,
+      all.flatMap((one) => one instanceof FsError ? [] : one),
+    );
+    yield all.map((found, i) => {
+      const path = found instanceof FsError ? null : coverage.pathOf(found);
+      return { shown: path ?? `inode ${inos[i]}`, found, isListed: true };
+    });
+  }
+}
+
+/** `roots` are inodes; of a directory all below it is meant. ENOSPC: the files do not fit together. */
+export async function stagingHere(agent: Agent, roots: readonly number[]): Promise<Staging> {
+  const { monitor, signal } = agent, stager = new Stager(agent);
+  const gathered = await gather(agent, ROOT, named(agent, roots), { recursive: true, keepMs: 0 });
+  monitor.expected = gathered.offline;
+  const request = await createRequest(agent, gathered).catch(survivable);
+  if (request instanceof FsError) {
+    if (request.errno !== ENOSPC && request.errno !== EDQUOT) throw request;
+    monitor.log(
+      `warning: the files are not held, and none is left to the agent: ${request.message}`,
+    );
+    return unrecorded(agent, stager, roots);
+  }
+  let told: Tell, isDone = false;
+  const serving = new Serving(agent, stager, request.record, {
+    signal,
+    tell: (outcome) => told(outcome),
+    inTurn: (work) => work(),
+  });
+  return {
+    async round(tell) {
+      told = tell;
+      isDone = await serving.run();
+    },
+    end: async () => isDone ? undefined : await request.handOver(),
+    [Symbol.asyncDispose]: () => request[Symbol.asyncDispose](),
+  };
+}
+
+/** A full metadata device must not keep anybody from the data. */
+function unrecorded(agent: Agent, stager: Stager, roots: readonly number[]): Staging {
+  async function* listed(inos: readonly number[], tell: Tell): AsyncIterable<Listed[]> {
+    for await (const { files, unreadable } of surveyTrees(agent, inos)) {
+      for (const inode of unreadable) tell(unreadableOutcome(inode));
+      yield files.map((file) => ({ file, nr: 0 }));
+    }
+  }
+  return {
+    round(tell) {
+      const inos = roots, later: number[] = roots = [];
+      return stager.plan.run({
+        user: 0,
+        async stage(_, file, agent, copies) {
+          if (file instanceof FsError) return;
+          const outcome = await stager.stage(agent, file, copies, { user: 0 });
+          if (outcome.result === "later") later.push(outcome.ino);
+          tell(outcome);
+        },
+      }, listed(inos, tell));
+    },
+    async end() {},
+    async [Symbol.asyncDispose]() {},
+  };
+}

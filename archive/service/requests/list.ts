@@ -1,0 +1,150 @@
+/**
+ * The list of a request's files. It is stored in *parts*, which are empty files in the request's record,
+ * each with some entries in an attribute. What became of an entry, if it has not simply arrived, is a
+ * *note* in a further attribute.
+ *
+ * Invariant: entries and notes are never changed, so that writers need no lock.
+ */
+
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { ENOENT } from "../../../format/errno.ts";
+import { S_IFREG } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { newId } from "../../base/env.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll, changeOne, describeOne } from "../../stored/state/inodes.ts";
+import type { RequestRecord } from "../../stored/state/requests.ts";
+import type { RequestedFile } from "./api.ts";
+
+/** An entry's number is its part's times this, and its index there. */
+export const PART_ENTRIES = 1024;
+/** An attribute has 65,535 bytes, and the longest path may take six times its length in JSON. */
+const PART_BYTES = 32_000, MOST_SHOWN_CHARS = 5000, MOST_REASON_CHARS = 300;
+const ENTRIES = `${LOCAL_PREFIX}entries`, NOTE = `${LOCAL_PREFIX}note.`;
+
+export interface Entry extends Pick<RequestedFile, "path" | "ino" | "bytes" | "wasOnline"> {
+  /** Its data_version, in decimal. */
+  readonly version: string;
+}
+
+export type Note = Pick<RequestedFile, "reason"> & {
+  readonly state: "online" | "failed" | "cancelled";
+};
+
+/** `shared`: so many characters of the path are those of the entry before. */
+type StoredEntry = [
+  ino: number,
+  version: string,
+  bytes: number,
+  wasOnline: 0 | 1,
+  shared: number,
+  rest: string,
+];
+type StoredNote = [Note["state"], Note["reason"], indexes: number[]];
+
+export interface Part {
+  readonly ino: number;
+  /** The number of its first entry. */
+  readonly first: number;
+  readonly entries: readonly Entry[];
+  /** By index. */
+  readonly notes: ReadonlyMap<number, Note>;
+}
+
+type Notes = Iterable<readonly [index: number, Note]>;
+
+function storedNotes(notes: Notes): string[] {
+  const alike = Map.groupBy(notes, ([, { state, reason }]) => `${state} ${reason}`);
+  return alike.values().map((all) => {
+    const [[, { state, reason }]] = all, short = reason?.slice(0, MOST_REASON_CHARS) ?? null;
+    return JSON.stringify([state, short, all.map(([index]) => index)] satisfies StoredNote);
+  }).toArray();
+}
+
+const noteAttributes = ({ random }: Archive, stored: readonly string[]) =>
+  stored.map((value) => [NOTE + newId(random), value] as const);
+
+export const addNotes = (
+  archive: Archive,
+  part: number,
+  notes: Notes,
+) => changeAll(archive.volume, [{ ino: part, set: noteAttributes(archive, storedNotes(notes)) }]);
+
+/** A list before it is stored. An entry takes about 30 bytes, outside the runtime's heap. */
+export class NewList {
+  readonly #parts: { text: Uint8Array; notes: string[] }[] = [];
+  #open = { entries: [] as string[], notes: [] as [number, Note][], bytes: 0, path: "" };
+
+  add({ ino, version, bytes, wasOnline, path: whole }: Entry, failure?: string): void {
+    const open = this.#open, path = whole.slice(0, MOST_SHOWN_CHARS);
+    let shared = 0;
+    while (shared < path.length && path[shared] === open.path[shared]) shared++;
+    const stored: StoredEntry = [
+      ino,
+      version,
+      bytes,
+      wasOnline ? 1 : 0,
+      shared,
+      path.slice(shared),
+    ];
+    const text = JSON.stringify(stored), index = open.entries.push(text) - 1;
+    if (failure !== undefined) open.notes.push([index, { state: "failed", reason: failure }]);
+    open.path = path;
+    open.bytes += /^[ -~]*$/.test(text) ? text.length + 1 : 3 * text.length;
+    if (open.entries.length === PART_ENTRIES || open.bytes >= PART_BYTES) this.close();
+  }
+
+  /** Returns the number of parts. */
+  close(): number {
+    const { entries, notes } = this.#open;
+    const text = new TextEncoder().encode(`[${entries.join()}]`);
+    if (entries.length > 0) this.#parts.push({ text, notes: storedNotes(notes) });
+    this.#open = { entries: [], notes: [], bytes: 0, path: "" };
+    return this.#parts.length;
+  }
+
+  async store(archive: Archive, record: number): Promise<void> {
+    const { volume } = archive;
+    for (const [nr, { text, notes }] of this.#parts.splice(0).entries()) {
+      const ino = await volume.create({ parent: record, name: `${nr}` }, { mode: S_IFREG | 0o600 });
+      const entries = [ENTRIES, new TextDecoder().decode(text)] as const;
+      await changeOne(volume, { ino, set: [entries, ...noteAttributes(archive, notes)] });
+    }
+  }
+}
+
+export async function readPart(
+  { volume }: Archive,
+  { info, head }: RequestRecord,
+  nr: number,
+): Promise<Part> {
+  const ino = await volume.lookup({ parent: info.ino, name: `${nr}` });
+  const xattrs = ino === null ? null : (await describeOne(volume, ino)).xattrs;
+  if (!xattrs?.has(ENTRIES)) {
+    throw new FsError(ENOENT, `request ${head.id} has lost part ${nr} of its list`);
+  }
+  let path = "";
+  const entries = (JSON.parse(xattrs.get(ENTRIES)!) as StoredEntry[]).map((
+    [ino, version, bytes, wasOnline, shared, rest],
+  ) => ({
+    ino,
+    version,
+    bytes,
+    wasOnline: wasOnline === 1,
+    path: path = path.slice(0, shared) + rest,
+  }));
+  const notes = new Map<number, Note>();
+  for (const [name, value] of xattrs) {
+    if (!name.startsWith(NOTE)) continue;
+    const [state, reason, indexes]: StoredNote = JSON.parse(value), note = { state, reason };
+    for (const index of indexes) notes.set(index, note);
+  }
+  return { ino: ino!, first: nr * PART_ENTRIES, entries, notes };
+}
+
+export async function* partsOf(archive: Archive, record: RequestRecord): AsyncIterable<Part> {
+  for (let nr = 0; nr < record.head.parts; nr++) {
+    archive.signal.throwIfAborted();
+    yield await readPart(archive, record, nr);
+  }
+}

@@ -1,0 +1,157 @@
+/** Setting, removing and listing pins. The keeper does what follows from them (stage/pinned.ts). */
+
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { newId } from "../../base/env.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll, isDirectory } from "../../stored/state/inodes.ts";
+import {
+  Coverage,
+  longestOf,
+  type Pin,
+  pinning,
+  pinsOn,
+  unpinning,
+} from "../../stored/state/pins.ts";
+import { FOREVER, PINS } from "../../stored/state/queues.ts";
+
+const BATCH = 1024;
+
+/** A pin, for people. */
+export interface ShownPin {
+  readonly ino: number;
+  /** From the root. Null: it has no name just now. */
+  readonly path: string | null;
+  readonly isTree: boolean;
+  /** Milliseconds since 1970. Null: for good. */
+  readonly until: number | null;
+}
+
+/** An inode that a command was given, and the pin of a directory above it that lasts longest. */
+export interface Unpinned extends Pick<ShownPin, "ino" | "path"> {
+  readonly hadPin: boolean;
+  readonly above: ShownPin | null;
+}
+
+interface Batch {
+  readonly infos: InodeInfo[];
+  readonly coverage: Coverage;
+}
+
+async function batchOf(archive: Archive, inos: readonly number[]): Promise<Batch> {
+  const infos = (await archive.volume.describe(inos)).flatMap((info, i) => {
+    if (!(info instanceof FsError)) return info;
+    if (info.errno === ENOENT) return [];
+    throw new FsError(info.errno, `inode ${inos[i]}: ${info.message}`);
+  });
+  return { infos, coverage: await Coverage.of(archive, infos) };
+}
+
+async function* inBatches(archive: Archive, inos: readonly number[]): AsyncIterable<Batch> {
+  for (const some of batchesOf(inos, BATCH)) yield await batchOf(archive, some);
+}
+
+/** The inodes that have pins in force, those that end first at the front. */
+async function* pinned(archive: Archive): AsyncIterable<Batch> {
+  const from = { seq: archive.clock.now() + 1, ino: 0 };
+  for await (const entries of PINS.walk(archive.volume, FOREVER, from)) {
+    yield await batchOf(archive, [...new Set(entries.map(({ ino }) => ino))]);
+  }
+}
+
+/** `pin` covers `info`. */
+function shown(coverage: Coverage, info: InodeInfo, pin: Pin): ShownPin {
+  const { ino, until } = pin, isTree = ino !== info.ino || isDirectory(info);
+  return {
+    ino,
+    path: coverage.pathOfPin(pin, info),
+    isTree,
+    until: until < FOREVER ? until : null,
+  };
+}
+
+function pinsOver(coverage: Coverage, info: InodeInfo): readonly Pin[] {
+  const pins = coverage.pinsOver(info);
+  if (!(pins instanceof FsError)) return pins;
+  throw new FsError(pins.errno, `cannot read the pins over inode ${info.ino}: ${pins.message}`);
+}
+
+/** Replaces the pins that the inodes have. `until`: null for good. */
+export async function pin(
+  archive: Archive,
+  inos: readonly number[],
+  { until, dryRun }: { until: number | null; dryRun: boolean },
+  tell: (pin: ShownPin) => void,
+): Promise<void> {
+  const { volume, random } = archive, end = Math.min(until ?? FOREVER, FOREVER);
+  for await (const { infos, coverage } of inBatches(archive, inos)) {
+    if (!dryRun) {
+      await changeAll(volume, infos.map((info) => pinning(info, newId(random), end)));
+      await volume.sync();
+    }
+    for (const info of infos) {
+      tell({ ino: info.ino, path: coverage.pathOf(info), isTree: isDirectory(info), until });
+    }
+  }
+}
+
+/** Removes the pins of the inodes, and with `recursive` those below them. */
+export async function unpin(
+  archive: Archive,
+  inos: readonly number[],
+  { recursive, dryRun }: { recursive: boolean; dryRun: boolean },
+  tell: (result: Unpinned) => void,
+): Promise<void> {
+  const { volume } = archive, named = new Set(inos);
+  const removeFrom = async (infos: readonly InodeInfo[], coverage: Coverage) => {
+    const results = infos.map((info): Unpinned => {
+      const stays = ({ ino }: Pin) => ino !== info.ino && !named.has(ino);
+      const above = named.has(info.ino) && longestOf(pinsOver(coverage, info).filter(stays));
+      return {
+        ino: info.ino,
+        path: coverage.pathOf(info),
+        hadPin: PINS.has(info),
+        above: above ? shown(coverage, info, above) : null,
+      };
+    });
+    const changes = infos.filter((info) => PINS.has(info)).map(unpinning);
+    if (!dryRun) await changeAll(volume, changes).then(() => volume.sync());
+    results.forEach(tell);
+  };
+  for await (const { infos, coverage } of recursive ? pinned(archive) : []) {
+    const below = infos.filter((info) => !named.has(info.ino) && coverage.isBelow(info, named));
+    await removeFrom(below, coverage);
+  }
+  for await (const { infos, coverage } of inBatches(archive, inos)) {
+    await removeFrom(infos, coverage);
+  }
+}
+
+/** The pins in force: all, or those on, above and below `roots`. */
+export async function* listPins(
+  archive: Archive,
+  roots: readonly number[] | null,
+): AsyncIterable<ShownPin> {
+  const named = new Set(roots), covering = new Set<number>();
+  for await (const { infos, coverage } of inBatches(archive, roots ?? [])) {
+    for (const { ino } of infos.flatMap((info) => pinsOver(coverage, info))) covering.add(ino);
+  }
+  for await (const { infos, coverage } of pinned(archive)) {
+    for (const info of infos) {
+      const own = longestOf(pinsOn(info));
+      const isWanted = roots === null || covering.has(info.ino) || coverage.isBelow(info, named);
+      if (own !== undefined && isWanted) yield shown(coverage, info, own);
+    }
+  }
+}
+
+/** For each of the files, the pin over it that lasts longest. */
+export async function longestPins(archive: Archive, files: readonly InodeInfo[]) {
+  const coverage = await Coverage.of(archive, files);
+  return files.map((info) => {
+    const longest = longestOf(pinsOver(coverage, info));
+    return longest && shown(coverage, info, longest);
+  });
+}

@@ -1,0 +1,248 @@
+/**
+ * Makes, ends and removes the records of requests (state/requests.ts). The queue `REQUESTS` has each by
+ * the time at which an agent must next look at it.
+ *
+ * Invariant: a list is stored before any of its files is held, and removed after the last hold is.
+ */
+
+import { EINVAL, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { InodeChange } from "../../../fs/live/volume.ts";
+import { newId } from "../../base/env.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { Folder } from "../../transfer/nodes/folder.ts";
+import { DAY_MS } from "../../base/policy/units.ts";
+import type { Viewer } from "../query/access.ts";
+import { GRACE_MS } from "../../transfer/space/release.ts";
+import { type Archive, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
+import {
+  changeAll,
+  changeOne,
+  describePresent,
+  describeReadable,
+  ensure,
+  millisecondsOf,
+} from "../../stored/state/inodes.ts";
+import { RELEASABLE, REQUESTS } from "../../stored/state/queues.ts";
+import {
+  fieldName,
+  fieldsOf,
+  holdEndOf,
+  holdName,
+  lockAsOwner,
+  requestOf,
+  type RequestRecord,
+  REQUESTS_FOLDER,
+} from "../../stored/state/requests.ts";
+import { Gathering, type Named } from "./gather.ts";
+import {
+  countRefusal,
+  type Demand,
+  filesTotal,
+  needsNoShare,
+  spaceRefusal,
+  spaceTotal,
+  usagesOf,
+} from "./limits.ts";
+import { readPart } from "./list.ts";
+
+/** Places in the queue. They differ, so that an agent that moves the first cannot lose the second. */
+export const OPEN = 0, CHANGED = 1;
+const BATCH = 1024;
+
+export async function readRequests(archive: Archive, inos: readonly number[]) {
+  const infos = inos.length === 0 ? [] : await describePresent(archive.volume, inos);
+  return infos.flatMap((info) => requestOf(info) ?? []);
+}
+
+export async function findRequest(archive: Archive, id: string): Promise<RequestRecord | null> {
+  const { volume, home } = archive;
+  if (!/^[0-9a-f]{16}$/.test(id)) return null;
+  const parent = await volume.lookup({ parent: home.ino, name: REQUESTS_FOLDER });
+  const ino = parent === null ? null : await volume.lookup({ parent, name: id });
+  return ino === null ? null : (await readRequests(archive, [ino])).at(0) ?? null;
+}
+
+export async function* allRequests(archive: Archive): AsyncIterable<RequestRecord> {
+  const inos = (await new Folder(archive, REQUESTS_FOLDER).list()).values();
+  for (const batch of batchesOf(inos, BATCH)) yield* await readRequests(archive, batch);
+}
+
+/** Makes a change durable, and has the agents look at the queue now. */
+async function announce({ volume, home, random }: Archive): Promise<void> {
+  await home.set("requests.changed", newId(random));
+  await volume.sync();
+}
+
+/** A request that no agent touches while this process lives. */
+export interface OwnedRequest extends AsyncDisposable {
+  readonly record: RequestRecord;
+  /** Leaves it to the agents. Without this, it is removed when it is disposed of. */
+  handOver(): Promise<void>;
+}
+
+export interface Terms {
+  readonly recursive: boolean;
+  readonly keepMs: number;
+}
+
+/** Reads all that is asked for, and records nothing. Throws if it is past a limit. */
+export async function gather(
+  archive: Archive,
+  viewer: Viewer,
+  batches: AsyncIterable<readonly Named[]>,
+  { recursive, keepMs }: Terms,
+) {
+  const { uid } = viewer, { mostKeepMs } = archive.policy.requests;
+  if (!(Number.isSafeInteger(keepMs) && keepMs >= 0 && keepMs <= mostKeepMs)) {
+    throw new FsError(EINVAL, `files can be kept for at most ${mostKeepMs / 1000} seconds`);
+  }
+  const { total: deviceBytes } = await archive.volume.dataSpace();
+  const share = archive.policy.requests.perUser * deviceBytes;
+  let usages = await usagesOf(archive, uid, { share }), hasForgotten = false;
+  const check = async (demand: Demand, own?: Demand) => {
+    if (own) usages = await usagesOf(archive, uid, { own, share });
+    if (countRefusal(uid, demand, usages) !== null && !hasForgotten) {
+      hasForgotten = true;
+      await forgetEnded(archive);
+      usages = await usagesOf(archive, uid, { own, share });
+    }
+    const refusal = countRefusal(uid, demand, usages) ??
+      spaceRefusal(archive, { uid, keepMs, deviceBytes }, demand, usages);
+    if (refusal !== null) throw refusal;
+  };
+  const gathering = new Gathering(archive, viewer, { recursive, deviceBytes }, check);
+  for await (const named of batches) await gathering.add(named);
+  const { list, asked, offline, demand } = gathering;
+  return { uid, keepMs, list, asked, offline, demand, checkAgain: () => check(demand, demand) };
+}
+
+/** Ended requests stay in the list only while there is room for them. */
+async function forgetEnded(archive: Archive): Promise<void> {
+  const now = archive.clock.now(), changes: InodeChange[] = [];
+  for await (const record of allRequests(archive)) {
+    if (!record.isForgotten && holdEndOf(record) <= now) changes.push(ending(record, now, true));
+  }
+  if (changes.length > 0) await changeAll(archive.volume, changes).then(() => announce(archive));
+}
+
+export async function createRequest(
+  archive: Archive,
+  { uid, keepMs, list, asked, demand, checkAgain }: Awaited<ReturnType<typeof gather>>,
+): Promise<OwnedRequest> {
+  const { volume, home, clock } = archive, id = newId(archive.random);
+  await using stack = new AsyncDisposableStack();
+  stack.use(await lockAsOwner(archive, id));
+  const parent = await ensure(
+    volume,
+    { parent: home.ino, name: REQUESTS_FOLDER },
+    PRIVATE_DIRECTORY,
+  );
+  const ino = await volume.create({ parent, name: id }, { mode: PRIVATE_DIRECTORY });
+  const hasShare = !needsNoShare(uid, keepMs, demand);
+  const head = { id, uid, createdAt: clock.now(), keepMs, asked, hasShare, parts: list.close() };
+  let isHandedOver = false;
+  // Where that fails, as when the mount is gone, an agent finds the request abandoned.
+  stack.defer(async () => {
+    if (!isHandedOver) await Promise.allSettled([removeRequest(archive, ino, id)]);
+  });
+  const set = [
+    ...fieldsOf({ owner: await volume.lockScope(), head }),
+    REQUESTS.entry(OPEN),
+    [filesTotal(uid), `${demand.files}`] as const,
+    [spaceTotal(uid), `${demand.space}`] as const,
+  ];
+  await changeOne(volume, { ino, set });
+  // Of two requests that only fit alone, at least one now sees the other.
+  await checkAgain();
+  await list.store(archive, ino);
+  const [record] = await readRequests(archive, [ino]), owned = stack.move();
+  return {
+    record,
+    async handOver() {
+      await changeOne(volume, { ino, remove: [fieldName("owner")] });
+      await announce(archive);
+      isHandedOver = true;
+    },
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
+}
+
+function ending(record: RequestRecord, now: number, isForgotten: boolean): InodeChange {
+  const { info: { ino }, head: { uid }, cancelledAt = now } = record;
+  return {
+    ino,
+    set: [...fieldsOf({ cancelledAt, ...isForgotten && { isForgotten } }), REQUESTS.entry(CHANGED)],
+    remove: [spaceTotal(uid), ...isForgotten ? [filesTotal(uid)] : []],
+  };
+}
+
+/** Its holds end at once. An agent takes them off the files later. */
+export async function endRequest(archive: Archive, record: RequestRecord, isForgotten: boolean) {
+  await changeAll(archive.volume, [ending(record, archive.clock.now(), isForgotten)]);
+  await announce(archive);
+}
+
+/** Takes a request's hold off files. Those that releasing has put off until its end are due again. */
+export async function removeHolds(archive: Archive, record: number, inos: readonly number[]) {
+  const { volume, clock } = archive, name = holdName(record), now = clock.now();
+  const infos = await describeReadable(volume, inos.filter((ino) => ino !== 0));
+  const changes = infos.filter(({ xattrs }) => xattrs.has(name)).map((info) => {
+    const late = RELEASABLE.entriesOf(info)
+      .filter((entry) => RELEASABLE.placeOf(entry) > now + GRACE_MS);
+    const set = late.length > 0 ? [RELEASABLE.entry(now)] : [];
+    return { ino: info.ino, set, remove: [...late, name] };
+  });
+  await changeAll(volume, changes);
+}
+
+/** Of a request that has ended. It also takes one whose list was never finished. */
+export async function clearRequest(archive: Archive, record: RequestRecord): Promise<void> {
+  const { info: { ino }, head, isCleared, progress } = record;
+  if (isCleared) return;
+  await changeAll(archive.volume, [{ ino, remove: [spaceTotal(head.uid)] }]);
+  // Whoever holds files has written the progress first.
+  for (let nr = 0; progress !== undefined && nr < head.parts; nr++) {
+    archive.signal.throwIfAborted();
+    const part = await readPart(archive, record, nr).catch(nullFor(ENOENT));
+    await removeHolds(archive, ino, part?.entries.map(({ ino }) => ino) ?? []);
+  }
+  await changeAll(archive.volume, [{ ino, set: fieldsOf({ isCleared: true }) }]);
+}
+
+export async function removeRequest(archive: Archive, ino: number, id: string): Promise<void> {
+  const { volume } = archive, [record] = await readRequests(archive, [ino]);
+  if (record !== undefined) await clearRequest(archive, record);
+  const parts = await Array.fromAsync(volume.list(ino)).catch(nullFor(ENOENT)) ?? [];
+  for (const { name } of parts.flat()) {
+    await volume.remove({ parent: ino, name }).catch(nullFor(ENOENT));
+  }
+  await new Folder(archive, REQUESTS_FOLDER).remove(id);
+}
+
+/** Removes what submitters have left who died between making a record and writing it. */
+export async function sweepRecords(archive: Archive): Promise<void> {
+  const folder = new Folder(archive, REQUESTS_FOLDER), before = archive.clock.now() - DAY_MS;
+  for (const batch of batchesOf((await folder.list()).values(), BATCH)) {
+    for (const info of await describeReadable(archive.volume, batch)) {
+      const isLeft = !REQUESTS.has(info) && millisecondsOf(info.crtime) < before;
+      if (isLeft) await removeRequest(archive, info.ino, info.links[0].name);
+    }
+  }
+}
+
+/** What the requests that have not ended still wait for. */
+export async function waitingInRequests(archive: Archive) {
+  const waiting = { files: 0, bytes: 0 };
+  for await (const entries of REQUESTS.walk(archive.volume, OPEN)) {
+    for (const record of await readRequests(archive, entries.map(({ ino }) => ino))) {
+      const { head: { asked }, progress, cancelledAt } = record;
+      if (cancelledAt !== undefined || progress?.completedAt) continue;
+      for (const key of ["files", "bytes"] as const) {
+        waiting[key] += asked[key] - (progress ? progress.online[key] + progress.failed[key] : 0);
+      }
+    }
+  }
+  return waiting;
+}

@@ -1,0 +1,267 @@
+/**
+ * Stages one request, in *rounds*. A round reads the whole list, holds each file, and gives the offline
+ * ones to the plan. It counts anew from what it finds, so any process can take over at any moment.
+ *
+ * Invariant: a request is done only after a round in which each file had a note, or was online while it
+ * was held.
+ */
+
+import { ENOENT } from "../../../format/errno.ts";
+import { errnoError, FsError } from "../../../fs/io/errors.ts";
+import type { InodeChange } from "../../../fs/live/volume.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { together } from "../../base/together.ts";
+import { InodeSet } from "../../stored/catalog/inode_set.ts";
+import { type Agent, renewedAgent } from "../../transfer/agent.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import { outcome, type Subject, survey, type Tell } from "../../stored/copies/survey.ts";
+import { DAY_MS } from "../../base/policy/units.ts";
+import type { Listed } from "../../transfer/stage/plan.ts";
+import { queueing } from "../../transfer/stage/queue.ts";
+import type { Stager } from "../../transfer/stage/stager.ts";
+import { changeAll } from "../../stored/state/inodes.ts";
+import {
+  fieldsOf,
+  holdName,
+  MOST_STAGING_MS,
+  type RequestProgress,
+  type RequestRecord,
+} from "../../stored/state/requests.ts";
+import { addNotes, type Entry, type Note, type Part, PART_ENTRIES, readPart } from "./list.ts";
+import { removeHolds } from "./records.ts";
+
+/** The end of a hold whose file was charged to the request's user. */
+const PAID = " paid";
+const FAILURES_SHOWN = 10, SHOWN_CHARS = 300;
+/** For the estimate, a file takes as long as so many bytes. */
+const FILE_BYTES = 1 << 20;
+
+/** What a round has found so far. */
+class Tally {
+  readonly online = { files: 0, bytes: 0 };
+  readonly failed = { files: 0, bytes: 0 };
+  readonly failures: RequestProgress["failures"][number][] = [];
+  obstacle: string | null = null;
+  /** Files that could not be staged yet. */
+  later = 0;
+  /** Something is in doubt, such as an online file that got its hold during a release. */
+  needsCheck = false;
+  /** Of the files that were given to the plan, and of those that it has staged. */
+  readonly work = { all: 0, done: 0 };
+
+  addOnline(bytes: number): void {
+    this.online.files++;
+    this.online.bytes += bytes;
+  }
+
+  add({ path, bytes }: Entry, { state, reason }: Note): void {
+    if (state === "online") this.addOnline(bytes);
+    if (state !== "failed") return;
+    this.failed.files++;
+    this.failed.bytes += bytes;
+    if (this.failures.length === FAILURES_SHOWN) return;
+    this.failures.push({ path: path.slice(-SHOWN_CHARS), reason: reason!.slice(0, SHOWN_CHARS) });
+  }
+}
+
+export interface Parties {
+  readonly signal: AbortSignal;
+  /** Hears of each file once, and of those that have to wait in each round. */
+  readonly tell: Tell;
+  /** Runs the reading of a part, which takes some megabytes. */
+  readonly inTurn: <T>(work: () => Promise<T>) => Promise<T>;
+}
+
+export class Serving {
+  /** Of the last round that has read the whole list. */
+  #tally: Tally | null = null;
+  #plannedAt = 0;
+  #progress: RequestProgress;
+  #written = "";
+  /** Files that a round has had to leave to a later one. */
+  readonly #waiting = new InodeSet();
+  /** How long the last round took to read the list. */
+  readMs = 0;
+
+  constructor(
+    private readonly first: Agent,
+    private readonly stager: Stager,
+    private readonly record: RequestRecord,
+    private readonly parties: Parties,
+  ) {
+    const { online, failed, failures } = new Tally(), startedAt = first.clock.now();
+    this.#progress = record.progress ??
+      { startedAt, completedAt: null, online, failed, failures, obstacle: null, expectedAt: null };
+  }
+
+  get #hold(): string {
+    return holdName(this.record.info.ino);
+  }
+
+  /** Returns whether the request is done. Otherwise some files need a later round. */
+  async run(): Promise<boolean> {
+    await this.writeProgress();
+    for (;;) {
+      const tally = new Tally(), { parties: { signal }, record: { head: { uid } } } = this;
+      await this.stager.plan.run(
+        { user: uid, signal, stage: (...turn) => this.#stage(tally, ...turn) },
+        this.#offlineFiles(tally),
+      );
+      if (tally.later > 0) return await this.writeProgress().then(() => false);
+      if (tally.needsCheck) continue;
+      await this.writeProgress(this.first.clock.now());
+      return true;
+    }
+  }
+
+  /** It writes nothing unless something has changed. */
+  async writeProgress(completedAt: number | null = null): Promise<void> {
+    const { clock } = this.first, tally = this.#tally;
+    if (this.#progress.completedAt !== null) return;
+    if (tally !== null) {
+      const { online, failed, failures, work } = tally;
+      // A further round that has staged nothing yet is likely to meet the same obstacle.
+      const obstacle = tally.obstacle ?? (work.done === 0 ? this.#progress.obstacle : null);
+      this.#progress = { ...this.#progress, completedAt, online, failed, failures, obstacle };
+    }
+    const text = JSON.stringify(this.#progress);
+    if (text === this.#written) return;
+    const { all = 0, done = 0 } = tally?.work ?? {}, now = clock.now();
+    const expectedAt = done === 0 || tally!.later > 0
+      ? null
+      : Math.round(now + (now - this.#plannedAt) * (all - done) / done);
+    const set = fieldsOf({ progress: { ...this.#progress, expectedAt } });
+    await this.#write({ ino: this.record.info.ino, set }).catch((e: unknown) => {
+      this.#progress = { ...this.#progress, completedAt: null };
+      throw e;
+    });
+    this.#written = text;
+  }
+
+  /** In order, so that no earlier progress replaces the last. */
+  readonly #write = together(async (changes: InodeChange[]) => {
+    await changeAll(this.first.volume, changes.slice(-1));
+    return changes;
+  });
+
+  async *#offlineFiles(tally: Tally): AsyncIterable<Listed[]> {
+    const { first, record, parties: { signal, inTurn } } = this, began = first.clock.now();
+    for (let nr = 0; nr < record.head.parts; nr++) {
+      yield await inTurn(async () => {
+        signal.throwIfAborted();
+        return await this.#look(tally, await readPart(first, record, nr));
+      });
+    }
+    this.#tally = tally;
+    this.#plannedAt = first.clock.now();
+    this.readMs = Math.max(0, this.#plannedAt - began);
+  }
+
+  /** Counts the files of a part, and holds them. Returns those to stage. */
+  async #look(tally: Tally, part: Part): Promise<Listed[]> {
+    const agent = renewedAgent(this.first),
+      { head, owner } = this.record,
+      { entries, notes } = part;
+    const isFirst = this.#tally === null, { tell } = this.parties;
+    const { files, unreadable } = await survey(agent, entries.filter((_, i) => !notes.has(i)));
+    const found = new Map<number, Subject | FsError>(files.map((file) => [file.info.ino, file]));
+    for (const { ino, error } of unreadable) found.set(ino, error);
+    const unheld = files.map(({ info }) => info).filter(({ xattrs }) => !xattrs.has(this.#hold));
+    const versions = new Map(entries.map(({ ino, version }) => [ino, version]));
+    await changeAll(
+      agent.volume,
+      unheld.map(({ ino }) => ({ ino, set: [[this.#hold, versions.get(ino)!]] })),
+    );
+    tally.needsCheck ||= unheld.some(({ offlineBlocks }) => offlineBlocks === 0);
+
+    const isLate = owner === undefined && agent.clock.now() >= head.createdAt + MOST_STAGING_MS;
+    const offline: Listed[] = [], newNotes = new Map<number, Note>();
+    entries.forEach((entry, i) => {
+      const file = found.get(entry.ino) ?? errnoError(ENOENT), note = notes.get(i);
+      if (note !== undefined) {
+        tally.add(entry, note);
+        if (isFirst && owner !== undefined) this.#tellOf(entry, note);
+      } else if (file instanceof FsError) {
+        newNotes.set(i, noteOfLost(file, entry.wasOnline));
+        if (file.errno !== ENOENT) this.#tellOf(entry, newNotes.get(i)!);
+      } else if (file.info.offlineBlocks === 0) {
+        tally.addOnline(entry.bytes);
+        if (isFirst || this.#waiting.has(entry.ino)) tell(outcome(file, "already"));
+        this.#waiting.delete(entry.ino);
+      } else if (isLate) newNotes.set(i, this.#noteOfLate());
+      else {
+        offline.push({ file, nr: part.first + i });
+        tally.work.all += file.info.size + FILE_BYTES;
+      }
+    });
+    await this.#addNotes(tally, part, newNotes);
+    return offline;
+  }
+
+  #tellOf({ ino, path, bytes }: Entry, { reason }: Note): void {
+    this.parties.tell({ ino, path, bytes, result: "failed", reason });
+  }
+
+  #noteOfLate(): Note {
+    const { obstacle } = this.#progress,
+      late = `it has not come in ${MOST_STAGING_MS / DAY_MS} days`;
+    return { state: "failed", reason: obstacle === null ? late : `${late}: ${obstacle}` };
+  }
+
+  /** A file that does not fit must not stay held: its readers get it in parts, which are released. */
+  async #addNotes(tally: Tally, part: Part, notes: ReadonlyMap<number, Note>): Promise<void> {
+    if (notes.size === 0) return;
+    await addNotes(this.first, part.ino, notes);
+    for (const [i, note] of notes) tally.add(part.entries[i], note);
+    const inos = [...notes.keys()].map((i) => part.entries[i].ino);
+    await removeHolds(this.first, this.record.info.ino, inos);
+  }
+
+  /** Files that fail together share the reading of their part. */
+  readonly #fail = together(async (failures: { tally: Tally; nr: number; note: Note }[]) => {
+    for (const [nr, some] of Map.groupBy(failures, ({ nr }) => Math.floor(nr / PART_ENTRIES))) {
+      const part = await readPart(this.first, this.record, nr);
+      const notes = new Map(some.map(({ nr, note }) => [nr - part.first, note]));
+      await this.#addNotes(some[0].tally, part, notes);
+    }
+    return failures;
+  });
+
+  async #stage(tally: Tally, nr: number, file: Subject | FsError, agent: Agent, copies: Copies) {
+    // The next round notes why it is gone, or finds that it was cancelled.
+    if (file instanceof FsError || !file.info.xattrs.has(this.#hold)) {
+      return void (tally.needsCheck = true);
+    }
+    const { info } = file,
+      { ino } = info,
+      { uid } = this.record.head,
+      { signal, tell } = this.parties;
+    const hold = info.xattrs.get(this.#hold)!;
+    const payer = uid === 0 || hold.endsWith(PAID)
+      ? undefined
+      : { uid, notePaid: () => agent.change({ ino, set: [[this.#hold, hold + PAID]] }) };
+    const demand = { user: uid, signal, payer, isPatient: this.record.head.keepMs > 0 };
+    const staged = await this.stager.stage(agent, file, copies, demand);
+    const { result, reason } = staged;
+    tell(staged);
+    if (result === "later") {
+      tally.later++;
+      tally.obstacle ??= reason!.slice(0, SHOWN_CHARS);
+      this.#waiting.add(ino);
+      // The host that has the tapes may have an agent that knows no requests, or not this one yet.
+      const isElsewhere = agent.targets.values().some((one) => one instanceof ElsewhereTarget);
+      if (isElsewhere) await agent.change({ ino, set: queueing(info, false) });
+      return;
+    }
+    this.#waiting.delete(ino);
+    tally.work.done += info.size + FILE_BYTES;
+    if (result === "done" || result === "already") tally.addOnline(info.size);
+    else await this.#fail({ tally, nr, note: { state: "failed", reason } });
+  }
+}
+
+/** A file that was online has only come along with its directory, and nobody has waited for it. */
+function noteOfLost({ errno, message }: FsError, wasOnline: boolean): Note {
+  if (errno !== ENOENT) return { state: "failed", reason: message };
+  return { state: wasOnline ? "cancelled" : "failed", reason: "it was removed" };
+}

@@ -1,0 +1,157 @@
+/**
+ * The server for other hosts: tokens, limits and errors for all calls, and the calls that `--server`
+ * needs beyond those of wlcg.ts. It serves no contents.
+ *
+ * Invariant: nothing but the discovery is answered without a valid token, and no body is read before.
+ */
+
+import { STATUS_CODES } from "node:http";
+import { type Context, Hono } from "hono";
+import * as v from "valibot";
+import {
+  E2BIG,
+  EACCES,
+  EAGAIN,
+  EDQUOT,
+  EINVAL,
+  EIO,
+  ENOENT,
+  ENOSPC,
+} from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Viewer } from "../query/access.ts";
+import { checkToken, type TokenUser } from "../../stored/state/tokens.ts";
+import { Admission, busy } from "./admission.ts";
+import { Call, listOf, type Served, tooLarge } from "./call.ts";
+import { statesOf } from "./files.ts";
+import { MOST_BODY_BYTES, OWN, type Problem, WLCG } from "./protocol.ts";
+import { NO_ID, type Routes, uriOf, wlcgCalls } from "./wlcg.ts";
+
+/** What the server is given from outside. */
+export interface Site {
+  readonly name: string;
+  open(): Promise<Served & Disposable>;
+  /** With today's groups. Null if the account is gone. */
+  viewerOf(user: TokenUser): Promise<Viewer | null>;
+  now(): number;
+  log(line: string): void;
+}
+
+/** Tokens that are being looked up. */
+const MOST_UNCHECKED = 256;
+const REPEAT_MS = 60_000;
+/** Their memory follows the trees or requests that they go through, and not their bodies. */
+const HEAVY = [`${OWN}/requests`, `${OWN}/status`, `${WLCG}/release/${NO_ID}`];
+
+const STATUSES = new Map([
+  [EINVAL, 400],
+  [ENOENT, 404],
+  [E2BIG, 413],
+  [EAGAIN, 429],
+  [EDQUOT, 429],
+  [ENOSPC, 507],
+]);
+
+function problem(status: number, errno: number, detail: string): Response {
+  const body: Problem = { status, title: STATUS_CODES[status]!, detail, errno };
+  const headers = {
+    "content-type": "application/problem+json",
+    ...status === 401 && { "www-authenticate": "Bearer" },
+    ...errno === EAGAIN && { "retry-after": "1" },
+  };
+  return new Response(JSON.stringify(body), { status, headers });
+}
+
+const ASKED = listOf(v.object({
+  path: v.string(),
+  shown: v.optional(v.string()),
+  isListed: v.optional(v.boolean()),
+}));
+const SUBMIT = v.object({
+  paths: ASKED,
+  recursive: v.optional(v.boolean()),
+  keepMs: v.optional(v.pipe(v.number(), v.safeInteger(), v.minValue(0))),
+});
+
+const ownCalls = new Hono<Routes>()
+  .post("/requests", async (c) => {
+    const { call } = c.var, { paths, ...options } = await call.body(SUBMIT);
+    return c.json(await call.requests.submit(paths, options), 201);
+  })
+  .get("/requests", async ({ var: { call } }) => call.stream(await call.requests.list()))
+  .get("/requests/:id", async (c) => c.json(await c.var.call.requests.status(c.req.param("id"))))
+  .get(
+    "/requests/:id/files",
+    (c) => c.var.call.stream(c.var.call.requests.files(c.req.param("id"))),
+  )
+  .post("/requests/:id/cancel", async (c) => {
+    await c.var.call.requests.cancel(c.req.param("id"));
+    return c.body(null);
+  })
+  .post("/status", async ({ var: { call } }) => {
+    const { paths } = await call.body(v.object({ paths: ASKED }));
+    return await call.stream(statesOf(call, paths, true));
+  });
+
+/** A body of unknown length counts as the longest. */
+function weightOf({ req }: Context): number {
+  if (req.method !== "POST") return 0;
+  const bytes = Number(req.header("content-length"));
+  if (bytes > MOST_BODY_BYTES) throw tooLarge();
+  return HEAVY.includes(req.path) || !(bytes >= 0) ? MOST_BODY_BYTES : bytes;
+}
+
+export function serverOf(site: Site): (request: Request) => Response | Promise<Response> {
+  const app = new Hono<Routes>({ strict: false }), admission = new Admission(site.now);
+  let unchecked = 0, logged = { message: "", at: 0 };
+
+  async function authenticate(token: string, held: DisposableStack) {
+    if (unchecked >= MOST_UNCHECKED) throw busy("too many calls are under way");
+    unchecked++;
+    try {
+      const served = held.use(await site.open()), record = await checkToken(served.archive, token);
+      const viewer = record && await site.viewerOf(record);
+      return viewer && { served, viewer };
+    } catch (cause) {
+      // Whatever its errno is, it is not the client's fault.
+      throw new Error((cause as Error).message, { cause });
+    } finally {
+      unchecked--;
+    }
+  }
+
+  app.get("/.well-known/wlcg-tape-rest-api", (c) =>
+    c.json({
+      sitename: site.name,
+      description: "ScoutFS archive",
+      endpoints: [{ uri: uriOf(c.req.raw), version: "v1", metadata: {} }],
+    }));
+  app.use(async (c, next) => {
+    using held = new DisposableStack();
+    const token = /^bearer +(\S+)$/i.exec(c.req.header("authorization") ?? "")?.[1];
+    const known = token === undefined ? null : await authenticate(token, held);
+    if (known === null) return problem(401, EACCES, "the token is missing, wrong or expired");
+    held.use(admission.admit(known.viewer.uid, weightOf(c)));
+    // The router would make a GET of it, and leave its answer unread.
+    if (c.req.raw.method === "HEAD") return c.notFound();
+    c.set("call", new Call(known.served, known.viewer, c.req.raw, held));
+    return await next();
+  });
+  app.route(WLCG, wlcgCalls).route(OWN, ownCalls);
+  app.notFound(() => problem(404, ENOENT, "there is no such call"));
+  app.onError((thrown) => {
+    let e = thrown;
+    while (e instanceof SuppressedError) e = e.suppressed;
+    if (e instanceof FsError && STATUSES.has(e.errno)) {
+      return problem(STATUSES.get(e.errno)!, e.errno, e.message);
+    }
+    // Without a volume all calls fail alike, and anybody can make them.
+    if (e.message !== logged.message || site.now() - logged.at > REPEAT_MS) {
+      logged = { message: e.message, at: site.now() };
+      site.log(`error: a call has failed: ${e.message}`);
+    }
+    // Its words may name other people's files.
+    return problem(503, EIO, "the server cannot use the volume now: its log says why");
+  });
+  return (request) => app.fetch(request);
+}

@@ -1,0 +1,87 @@
+/**
+ * The state of the files that a user names.
+ *
+ * Invariant: she learns only of files that she may read, by paths that she could have found by herself.
+ */
+
+import { EACCES, EISDIR, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { statusOf } from "../status/status.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { subjectsOf } from "../../stored/copies/survey.ts";
+import { mayList, mayRead, pathError } from "../query/access.ts";
+import type { AskedPath } from "../requests/api.ts";
+import { resolvePaths, rightsOf } from "../requests/paths.ts";
+import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import type { Call } from "./call.ts";
+import type { PathFailure, ShownFile } from "./protocol.ts";
+
+export const BATCH = 1024;
+
+interface Named {
+  readonly path: string;
+  readonly found: InodeInfo | FsError;
+}
+
+/** Null for a file that she may read, and for a directory that is to be listed. */
+function failureOf({ viewer }: Call, found: Named["found"], recursive: boolean): string | null {
+  if (found instanceof FsError) return found.message;
+  if (isDirectory(found) && !recursive) return pathError(EISDIR).message;
+  if (!isFile(found) && !isDirectory(found)) return "it is not a regular file";
+  return (isFile(found) ? mayRead : mayList)(viewer, rightsOf(found))
+    ? null
+    : pathError(EACCES).message;
+}
+
+async function* shownFiles(
+  call: Call,
+  named: readonly Named[],
+  recursive: boolean,
+): AsyncIterable<ShownFile | PathFailure> {
+  const { archive } = call.served, copies = await Copies.of(archive);
+  const failures = named.map(({ found }) => failureOf(call, found, recursive));
+  const allowed = named.filter((_, i) => failures[i] === null).map(({ found }) =>
+    found as InodeInfo
+  );
+  const subjects = new Map(
+    (await subjectsOf(archive, allowed)).files.map((one) => [one.info, one]),
+  );
+  for (const [i, { path, found }] of named.entries()) {
+    const error = failures[i], subject = subjects.get(found as InodeInfo);
+    if (error !== null) yield { path, error };
+    else if (subject === undefined) yield* filesBelow(call, path, found as InodeInfo);
+    else {
+      const status = await statusOf(copies, subject);
+      const { ino, size, data, sha256, pieces, safety, copies: states } = status;
+      yield { ino, path, size, data, sha256, pieces, safety, copies: states };
+    }
+  }
+}
+
+async function* filesBelow(call: Call, path: string, dir: InodeInfo) {
+  const { volume, home } = call.served.archive, prefix = path.replace(/\/*$/, path && "/");
+  const matters = ({ found }: Named) =>
+    found instanceof FsError ? found.errno !== ENOENT : isFile(found) || isDirectory(found);
+  try {
+    for await (const all of volume.list(dir.ino)) {
+      const entries = all.filter(({ ino }) => ino !== home.ino);
+      const infos = await volume.describe(entries.map(({ ino }) => ino));
+      const named = entries.map(({ name }, i) => ({ path: prefix + name, found: infos[i] }));
+      yield* shownFiles(call, named.filter(matters), true);
+    }
+  } catch (e) {
+    if (!(e instanceof FsError && e.errno === ENOENT)) throw e;
+  }
+}
+
+/** In the order given. With `recursive`, a directory stands for the files below it. */
+export async function* statesOf(call: Call, paths: readonly AskedPath[], recursive: boolean) {
+  const { served: { archive, mount }, viewer } = call;
+  for (const batch of batchesOf(paths, BATCH)) {
+    const found = await resolvePaths(archive, viewer, mount, batch);
+    const named = batch.map(({ path, shown = path }, i) => ({ path: shown, found: found[i] }));
+    yield* shownFiles(call, named, recursive);
+  }
+}

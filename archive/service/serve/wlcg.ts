@@ -1,0 +1,173 @@
+/**
+ * The WLCG Tape REST API, version 1.
+ *
+ * Invariant: every path goes through `askedPaths`, and answers repeat it as it was sent.
+ */
+
+import { Hono } from "hono";
+import * as v from "valibot";
+import { EINVAL, ENOENT } from "../../../format/errno.ts";
+import { bytesOfText, textOfBytes } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { isGood } from "../../stored/copies/safety.ts";
+import type { AskedPath, RequestedFile, RequestStatus } from "../requests/api.ts";
+import { MOST_PATH_BYTES, resolvePaths } from "../requests/paths.ts";
+import { type Call, listOf } from "./call.ts";
+import { BATCH, statesOf } from "./files.ts";
+import { type ShownFile, WLCG } from "./protocol.ts";
+
+export type Routes = { Variables: { call: Call } };
+
+/** What gfal sends for a release without an id. */
+export const NO_ID = "gfal2-placeholder-id";
+
+const PATHS = v.object({ paths: listOf(v.string()) });
+const STAGE = v.object({
+  files: v.pipe(
+    listOf(v.object({ path: v.string(), diskLifetime: v.nullish(v.string()) })),
+    v.nonEmpty(),
+  ),
+});
+
+const ESCAPES = /(%[0-9a-f]{2})+/gi;
+const mayBeEscaped = (path: string): boolean =>
+  path.length <= 3 * MOST_PATH_BYTES && path.search(ESCAPES) >= 0;
+const decoded = (path: string): string =>
+  textOfBytes(
+    bytesOfText(
+      path.replace(ESCAPES, (all) => textOfBytes(Uint8Array.fromHex(all.replaceAll("%", "")))),
+    ),
+  );
+
+/** gfal leaves a URL's `%20` as it is, and other clients send names. A name that exists comes first. */
+async function askedPaths({ served, viewer }: Call, sent: readonly string[]): Promise<AskedPath[]> {
+  const escaped = new Set<string>();
+  for (const batch of batchesOf(sent.filter(mayBeEscaped), BATCH)) {
+    const found = await resolvePaths(
+      served.archive,
+      viewer,
+      served.mount,
+      batch.map((path) => ({ path })),
+    );
+    found.forEach((one, i) => one instanceof FsError && escaped.add(batch[i]));
+  }
+  return sent.map((shown) => ({ path: escaped.has(shown) ? decoded(shown) : shown, shown }));
+}
+
+function millisecondsOf(lifetime: string): number {
+  try {
+    const ms = Temporal.Duration.from(lifetime).total({
+      unit: "millisecond",
+      relativeTo: "2001-01-01",
+    });
+    if (ms >= 0) return Math.round(ms);
+  } catch (e) {
+    if (!(e instanceof RangeError)) throw e;
+  }
+  throw new FsError(EINVAL, "a diskLifetime is no duration of ISO 8601, such as P3D");
+}
+
+const secondsOf = (ms: number): number => Math.floor(ms / 1000);
+const STATES = {
+  waiting: "STARTED",
+  online: "COMPLETED",
+  failed: "FAILED",
+  cancelled: "CANCELLED",
+};
+
+async function* polled({ state: own }: RequestStatus, files: AsyncIterable<RequestedFile>) {
+  for await (const { path, state, reason } of files) {
+    const isQueued = state === "waiting" && own === "queued";
+    yield {
+      path,
+      state: isQueued ? "SUBMITTED" : STATES[state],
+      ...state === "failed" && { error: reason },
+    };
+  }
+}
+
+/** A client may delete its original once it reads TAPE, so an online file needs all its copies for that. */
+function localityOf({ size, data, safety, copies }: ShownFile): string {
+  const hasCopy = copies.some(({ state }) => isGood(state));
+  if (size === 0) return "NONE";
+  if (safety === "lost") return "LOST";
+  if (data !== "online") return hasCopy ? "TAPE" : "UNAVAILABLE";
+  return safety === "safe" && hasCopy ? "DISK_AND_TAPE" : "DISK";
+}
+
+async function* localities(call: Call, paths: readonly AskedPath[]) {
+  for await (const file of statesOf(call, paths, false)) {
+    yield "error" in file ? file : { path: file.path, locality: localityOf(file) };
+  }
+}
+
+/** Ends the holds that the user's own requests have on these files, by whatever path they named them. */
+async function releaseAnywhere(call: Call, paths: readonly AskedPath[]): Promise<void> {
+  const { served: { archive, mount }, viewer, requests } = call, inos = new Set<number>();
+  for (const batch of batchesOf(paths, BATCH)) {
+    for (const found of await resolvePaths(archive, viewer, mount, batch)) {
+      if (!(found instanceof FsError)) inos.add(found.ino);
+    }
+  }
+  for (const { id, uid, state } of await requests.list()) {
+    if (uid !== viewer.uid || state === "expired" || state === "cancelled") continue;
+    try {
+      const meant: string[] = [];
+      for await (const { ino, path } of requests.files(id)) if (inos.has(ino)) meant.push(path);
+      if (meant.length > 0) await requests.cancel(id, meant);
+    } catch (e) {
+      if (!(e instanceof FsError && e.errno === ENOENT)) throw e;
+    }
+  }
+}
+
+/** A proxy on this host may have taken off the TLS. The answer goes only to who sent these headers. */
+export function uriOf(request: Request): string {
+  const { protocol, host } = new URL(request.url);
+  return `${
+    request.headers.get("x-forwarded-proto") === "https" ? "https:" : protocol
+  }//${host}${WLCG}`;
+}
+
+export const wlcgCalls = new Hono<Routes>()
+  .post("/stage", async (c) => {
+    const { call } = c.var, { files } = await call.body(STAGE);
+    const site = call.served.archive.policy.requests;
+    // A request has one hold for all its files, and the protocol lets a site shorten it.
+    const longest = new Set(files.map(({ diskLifetime }) => diskLifetime ?? null)).values()
+      .reduce((most, one) => Math.max(most, one === null ? site.keepMs : millisecondsOf(one)), 0);
+    const paths = await askedPaths(call, files.map(({ path }) => path));
+    const { id } = await call.requests.submit(paths, {
+      keepMs: Math.min(longest, site.mostKeepMs),
+    });
+    return c.json({ requestId: id }, 201, { location: `${uriOf(c.req.raw)}/stage/${id}` });
+  })
+  .get("/stage/:id", async (c) => {
+    const { call } = c.var, status = await call.requests.status(c.req.param("id"));
+    const { id, createdAt, startedAt, completedAt } = status;
+    return await call.stream(polled(status, call.requests.files(id)), {
+      id,
+      createdAt: secondsOf(createdAt),
+      startedAt: secondsOf(startedAt ?? createdAt),
+      ...completedAt !== null && { completedAt: secondsOf(completedAt) },
+    });
+  })
+  .delete("/stage/:id", async (c) => {
+    await c.var.call.requests.forget(c.req.param("id"));
+    return c.body(null);
+  })
+  .post(`/release/${NO_ID}`, async (c) => {
+    const { call } = c.var;
+    await releaseAnywhere(call, await askedPaths(call, (await call.body(PATHS)).paths));
+    return c.body(null);
+  })
+  .on("POST", ["/stage/:id/cancel", "/release/:id"], async (c) => {
+    const { call } = c.var;
+    await call.requests.cancel(c.req.param("id")!, (await call.body(PATHS)).paths);
+    return c.body(null);
+  })
+  .post("/archiveinfo", async (c) => {
+    const { call } = c.var, paths = await askedPaths(call, (await call.body(PATHS)).paths);
+    return await call.stream(localities(call, paths));
+  });

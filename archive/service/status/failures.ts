@@ -1,0 +1,88 @@
+/** The recent failures of all agents, each with what has become of it. Nothing is written. */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import { survivable } from "../../base/errors.ts";
+import type { FileAction } from "../../base/monitor.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { type Subject, survey } from "../../stored/copies/survey.ts";
+import { type LoggedFailure, readFailureLogs } from "../../transfer/nodes/failure_log.ts";
+import { runningAgents } from "../../transfer/nodes/roster.ts";
+import type { Archive } from "../../stored/state/home.ts";
+
+/** `gone`: its file or pack was removed. `unknown`: nobody has looked again, or can look now. */
+export type Fate = "resolved" | "stands" | "gone" | "unknown";
+
+export interface RecentFailure extends Omit<LoggedFailure, "concern" | "end"> {
+  readonly host: string;
+  /** `other`: a line of the log that no later one follows up. */
+  readonly kind: "alert" | FileAction | "bad copy" | "other";
+  /** Null for the kind `other`. */
+  readonly outcome: Fate | null;
+  /** Of an alert. */
+  readonly resolvedAt: number | null;
+  /** The path that its file has now, from the root. */
+  readonly path: string | null;
+}
+
+export interface RecentFailures {
+  /** The oldest first. */
+  readonly failures: RecentFailure[];
+  /** Hosts that have had more failures in that time than are kept. */
+  readonly overflowing: string[];
+}
+
+type Verdict = Pick<RecentFailure, "kind" | "outcome"> & Partial<RecentFailure>;
+
+async function isDone(copies: Copies, file: Subject, action: FileAction): Promise<boolean> {
+  if (action === "copy") return !await copies.needsPacking(file);
+  return (action === "stage" ? file.info.offlineBlocks : file.info.onlineBlocks) === 0;
+}
+
+async function fateOfCopy(copies: Copies, pack: string, target: string): Promise<Fate> {
+  const record = await copies.records.get(pack).catch(survivable);
+  if (record instanceof FsError || !copies.ids.has(target)) return "unknown";
+  if (record === null || !copies.belongs(target, record)) return "gone";
+  return copies.isVerified(target, record) ? "resolved" : "stands";
+}
+
+/** `pids`: of the agents that run on the failures' host. */
+async function verdictsOf(archive: Archive, failures: readonly LoggedFailure[], pids: number[]) {
+  const ofFiles = failures.flatMap(({ concern }) => concern && "ino" in concern ? concern : []);
+  const { files, unreadable } = await survey(archive, ofFiles), copies = await Copies.of(archive);
+  const verdictOf = async ({ concern, end, pid }: LoggedFailure): Promise<Verdict> => {
+    if (concern === undefined) return { kind: "other", outcome: null };
+    if ("alert" in concern) {
+      if (end?.isResolved) return { kind: "alert", outcome: "resolved", resolvedAt: end.at };
+      return { kind: "alert", outcome: !end && pids.includes(pid) ? "stands" : "unknown" };
+    }
+    if ("pack" in concern) {
+      return { kind: "bad copy", outcome: await fateOfCopy(copies, concern.pack, concern.target) };
+    }
+    const { action: kind, ino } = concern, file = files.find(({ info }) => info.ino === ino);
+    if (unreadable.some((one) => one.ino === ino)) return { kind, outcome: "unknown" };
+    if (file === undefined || file.info.links.length === 0) return { kind, outcome: "gone" };
+    const outcome = await isDone(copies, file, kind) ? "resolved" : "stands";
+    return { kind, outcome, path: file.paths.at(0) ?? null };
+  };
+  const verdicts: Verdict[] = [];
+  for (const failure of failures) verdicts.push(await verdictOf(failure));
+  return verdicts;
+}
+
+/** Those that happened at or after `since`, and the alerts that still stood then. */
+export async function recentFailures(archive: Archive, since: number): Promise<RecentFailures> {
+  const agents = await runningAgents(archive), recent: RecentFailure[] = [];
+  const overflowing: string[] = [];
+  for await (const { host, failures, isCompleteSince } of readFailureLogs(archive)) {
+    const pids = agents.filter((agent) => agent.host === host).map(({ pid }) => pid);
+    const verdicts = await verdictsOf(archive, failures, pids);
+    failures.forEach(({ concern: _, end, ...fields }, i) => {
+      const verdict = verdicts[i],
+        stands = verdict.kind === "alert" && verdict.outcome === "stands";
+      if (!stands && (end?.at ?? fields.last) < since) return;
+      recent.push({ host, ...fields, resolvedAt: null, path: null, ...verdict });
+    });
+    if (isCompleteSince !== null && isCompleteSince >= since) overflowing.push(host);
+  }
+  return { failures: recent.sort((a, b) => a.first - b.first), overflowing };
+}

@@ -1,0 +1,126 @@
+/**
+ * The part of `status` that concerns all packs: their media, and the files that the judge finds unsafe.
+ * It needs no scan of the volume, and changes nothing.
+ *
+ * A file goes offline or loses its stamp by a change of its inode. So the keeper follows the meta_seq
+ * index and queues those without a stamp (verify/following.ts), and this reads that queue and the rest of
+ * the index. All other files are found from their packs, by the tallies. Where the keeper is too far
+ * behind, or has made no tallies yet, all records are read instead.
+ */
+
+import type { InodeInfo, Position } from "../../../fs/live/volume.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { type Health, healthOf } from "../../stored/copies/health.ts";
+import { Tallier, Tallies } from "../../stored/copies/media.ts";
+import { goodCopies, isWeak, safetyOf } from "../../stored/copies/safety.ts";
+import {
+  isOfArchive,
+  MAX_COUNTED,
+  MAX_NAMED,
+  nameOf,
+  subjectsOf,
+} from "../../stored/copies/survey.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { describeReadable } from "../../stored/state/inodes.ts";
+import { FOREVER, UNSTAMPED } from "../../stored/state/queues.ts";
+import { RecordFolders } from "../../stored/state/record_folders.ts";
+import { packsInUse, packTag } from "../../stored/state/stamp.ts";
+import { allFolders, followedUpTo, isOffline } from "../../upkeep/verify/following.ts";
+
+/** Inodes that are looked at in each of the two searches for lost files. */
+const MAX_LOOKED_AT = 1_000_000;
+
+export interface OfflineStatus {
+  /** Whether files are offline, or have been. */
+  readonly isUsed: boolean;
+  /** Files that have no stamp, or whose pack has no record or no good copy. */
+  readonly withoutCopy: number;
+  readonly named: string[];
+  /** Not all files were looked at. */
+  readonly isPartial: boolean;
+}
+
+async function* inodesOf(walk: AsyncIterable<Position[]>): AsyncIterable<number[]> {
+  for await (const entries of walk) yield entries.map(({ ino }) => ino);
+}
+
+class LostFiles {
+  /** Their names, by inode. */
+  readonly found = new Map<number, string>();
+  hasOffline = false;
+
+  /** Shows each inode to `see`. Returns whether that was all. */
+  async search(
+    archive: Archive,
+    batches: AsyncIterable<number[]>,
+    see?: (info: InodeInfo) => unknown,
+  ) {
+    let lookedAt = 0;
+    for await (const inos of batches) {
+      if (lookedAt >= MAX_LOOKED_AT || this.found.size >= MAX_COUNTED) return false;
+      lookedAt += inos.length;
+      archive.signal.throwIfAborted();
+      const infos = await describeReadable(archive.volume, inos);
+      for (const info of see ? infos : []) await see!(info);
+      if (infos.some(isOffline)) {
+        await this.#check(await Copies.of(archive), infos.filter(isOffline));
+      }
+    }
+    return true;
+  }
+
+  async #check(copies: Copies, offline: readonly InodeInfo[]): Promise<void> {
+    const lost: InodeInfo[] = [];
+    this.hasOffline = true;
+    for (const info of offline) {
+      // No rule changes whether a file is lost, so its path is not traced.
+      const { level } = await safetyOf(copies, { info, paths: [], verdict: null, stamp: null });
+      if (level === "lost") lost.push(info);
+    }
+    for (const file of (await subjectsOf(copies.archive, lost)).files) {
+      if (!isOfArchive(file)) this.found.set(file.info.ino, nameOf(file));
+    }
+  }
+}
+
+/** The packs of these folders that files name, and that have no record. */
+async function* recordless({ copies, folders }: Tallier, names: Iterable<string>) {
+  for (const name of names) {
+    const lacking = new Set(await Array.fromAsync(packsInUse(copies.archive.volume, name)));
+    const ino = folders.get(name);
+    for await (const { id } of ino === undefined ? [] : copies.records.allIn(ino)) {
+      lacking.delete(id);
+    }
+    yield* lacking;
+  }
+}
+
+export async function packStatus(archive: Archive): Promise<Health & { offline: OfflineStatus }> {
+  const { volume } = archive, cursor = await followedUpTo(archive), lost = new LostFiles();
+  const tallier = await Tallier.of(archive), { copies } = tallier;
+  const tallies = new Tallies(tallier, (record) => isWeak(copies, record));
+  const changed = inodesOf(volume.walk("meta_seq", cursor.next, FOREVER));
+  const sawChanged = await lost.search(
+    archive,
+    changed,
+    (info) => cursor.isTallied && tallies.see(info),
+  );
+  const isTallied = sawChanged && cursor.isTallied === true;
+  if (!isTallied) await tallies.readAllRecords();
+  const media = await tallies.media(), weak = await tallies.kinds();
+  async function* withoutGoodCopy() {
+    for (const { sample, packs } of weak) if (goodCopies(copies, sample) === 0) yield* packs();
+    if (!isTallied) return yield* recordless(tallier, await allFolders(tallier));
+    const { changed, troubled } = await new RecordFolders(archive).doubts(tallier.folders);
+    yield* recordless(tallier, new Set([...tallies.lackingFolders, ...changed, ...troubled]));
+  }
+  async function* suspects() {
+    yield* inodesOf(UNSTAMPED.walk(volume, FOREVER));
+    for await (const pack of withoutGoodCopy()) yield* volume.search(packTag(pack));
+  }
+  const isPartial = !await lost.search(archive, suspects()) || !sawChanged;
+  const isUsed = cursor.hasOffline || lost.hasOffline,
+    named = [...lost.found.values().take(MAX_NAMED)];
+  const offline = { isUsed, withoutCopy: lost.found.size, named, isPartial };
+  return { offline, ...await healthOf(copies, media, weak) };
+}

@@ -1,0 +1,143 @@
+/**
+ * What holds the data device, by kind and by owner. The totals come from the tree index. Only the files
+ * whose rule or pin the index cannot know are looked at, and no more of them than `status` visits.
+ *
+ * Invariant: each block counts once. What no file explains is `otherBytes`.
+ */
+
+import type { Position } from "../../../fs/live/volume.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { MAX_COUNTED, survey } from "../../stored/copies/survey.ts";
+import { copyCursor } from "../../transfer/copy/cursor.ts";
+import type { Entry } from "../query/tree/entry.ts";
+import { type Holder, HOLDERS } from "../query/tree/holders.ts";
+import { withTree } from "../query/tree/open.ts";
+import { type Totals, VOLUME } from "../query/tree/totals.ts";
+import type { TreeIndex } from "../query/tree/tree_index.ts";
+import { usageOf } from "../query/usage.ts";
+import { descend } from "../query/walk.ts";
+import { usagesOf } from "../requests/limits.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { hasPins, pinLookup } from "../../stored/state/pins.ts";
+import { FOREVER, RELEASABLE, TO_COPY } from "../../stored/state/queues.ts";
+import { visit } from "./status.ts";
+
+interface Amount {
+  readonly files: number;
+  readonly bytes: number;
+}
+
+export interface Holding extends Amount {
+  readonly kind: Holder;
+  /** The largest first. */
+  readonly owners: readonly (Amount & { readonly uid: number })[];
+}
+
+export interface SpaceStatus {
+  readonly asOf: number;
+  /** The largest first. */
+  readonly kinds: readonly Holding[];
+  readonly otherBytes: number;
+  /** Too many files wait: some of `no_copies` may be `uncopied`, and some of `copied` `pinned`. */
+  readonly isPartial: boolean;
+}
+
+/** Inodes for which the index has the wrong holder, if it has the one that is named here. */
+interface Correction {
+  readonly from: Holder;
+  readonly to: Holder;
+  readonly inos: readonly number[];
+  readonly isPartial: boolean;
+}
+
+/** `cursor` is from before the index was updated, so that a file which was copied since is found. */
+async function wantingCopies(archive: Archive, cursor: Position): Promise<Correction> {
+  const { volume } = archive, inos = new Set<number>();
+  let isPartial = false;
+  for (
+    const index of [
+      TO_COPY.walk(volume, FOREVER),
+      volume.walk("committed_data_seq", cursor, FOREVER),
+    ]
+  ) {
+    const isCut = await visit(archive, index, ({ info, verdict }) => {
+      if (verdict?.copies.length !== 0) inos.add(info.ino);
+    });
+    isPartial ||= isCut;
+  }
+  return { from: "no_copies", to: "uncopied", inos: [...inos], isPartial };
+}
+
+async function pinnedInQueue(archive: Archive): Promise<Correction> {
+  const inos = new Set<number>();
+  let seen = 0;
+  const mayBeAny = await hasPins(archive) || (await usagesOf(archive, 0)).ofAll.space > 0;
+  for await (const entries of mayBeAny ? RELEASABLE.walk(archive.volume, FOREVER) : []) {
+    const infos = (await survey(archive, entries, 0)).files.map(({ info }) => info);
+    const pinsOver = await pinLookup(archive, infos);
+    for (const info of infos) {
+      const pins = pinsOver(info);
+      if (!(pins instanceof FsError) && pins.length > 0) inos.add(info.ino);
+    }
+    if ((seen += entries.length) >= MAX_COUNTED) break;
+  }
+  return { from: "copied", to: "pinned", inos: [...inos], isPartial: seen >= MAX_COUNTED };
+}
+
+/** All of one moment. */
+async function holdersIn(tree: TreeIndex, home: number, corrections: readonly Correction[]) {
+  using snapshot = new DisposableStack();
+  tree.db.beginSnapshot();
+  snapshot.defer(() => tree.db.endSnapshot());
+  const totals = tree.totals.of(VOLUME, ["holder"]), moved = new Set<number>();
+  const move = (entry: Entry, to: Holder) => {
+    if (moved.has(entry.ino)) return;
+    moved.add(entry.ino);
+    totals.addHoldings(entry, -1);
+    totals.addHoldings({ ...entry, holder: HOLDERS.indexOf(to) });
+  };
+  await descend(home, (dir) => {
+    if (usageOf(tree.totals.of(dir, ["project"]).all).allocatedBytes === 0) return [];
+    for (const entry of tree.entriesIn(dir, false, ["allocated > 0"])) move(entry, "archive");
+    return tree.entriesIn(dir, true).map(({ ino }) => ino);
+  });
+  for (const { from, to, inos } of corrections) {
+    for (const [entry] of tree.entriesOf(inos).values()) {
+      if (HOLDERS[entry.holder] === from) move(entry, to);
+    }
+  }
+  return totals;
+}
+
+const largestFirst = (a: Amount, b: Amount): number => b.bytes - a.bytes;
+const sumOf = (all: readonly Amount[], field: keyof Amount): number =>
+  all.reduce((sum, one) => sum + one[field], 0);
+
+function kindsOf(totals: Totals): Holding[] {
+  const byKind = Map.groupBy(totals.by("holder"), ([key]) => key.split(" ")[0] as Holder);
+  return [...byKind].map(([kind, rows]) => {
+    const owners = rows.map(([key, [files, bytes]]) => (
+      { uid: Number(key.split(" ")[1]), files: Number(files), bytes: Number(bytes) }
+    )).sort(largestFirst);
+    return { kind, files: sumOf(owners, "files"), bytes: sumOf(owners, "bytes"), owners };
+  }).sort(largestFirst);
+}
+
+/** `ifCheap`: as for `withTree`. */
+export async function spaceStatus(
+  archive: Archive,
+  { ifCheap = false } = {},
+): Promise<SpaceStatus> {
+  const cursor = await copyCursor(archive);
+  return await withTree(archive, async (tree) => {
+    const { total, free } = await archive.volume.dataSpace();
+    const corrections = [await wantingCopies(archive, cursor), await pinnedInQueue(archive)];
+    const kinds = kindsOf(await holdersIn(tree, archive.home.ino, corrections));
+    return {
+      asOf: tree.state.asOf!,
+      kinds,
+      otherBytes: Math.max(0, total - free - sumOf(kinds, "bytes")),
+      isPartial: corrections.some(({ isPartial }) => isPartial),
+    };
+  }, { ifCheap });
+}

@@ -1,0 +1,280 @@
+/** How the archive and single files stand, read from the volume and the targets. Nothing is written. */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Position } from "../../../fs/live/volume.ts";
+import { type ImportStatus, importStatuses } from "../../transfer/import/status.ts";
+import { newestPointTime } from "../../stored/points/point.ts";
+import { survivable } from "../../base/errors.ts";
+import { type AgentStatus, hasMuteAgent, runningAgents } from "../../transfer/nodes/roster.ts";
+import { TOLD_WAIT_MS } from "../../transfer/nodes/member.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import type { Health } from "../../stored/copies/health.ts";
+import { type LockStatus, lockStatus } from "../../upkeep/reclaim/locks.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { Imports } from "../../stored/state/imports.ts";
+import { LastStored, type TargetState } from "../../stored/state/last_stored.ts";
+import { REPLACED } from "../../stored/state/name_notes.ts";
+import { requireOwnedByListing } from "../../stored/state/ownership.ts";
+import { awaitsItsImport, originOf } from "../../stored/state/origin.ts";
+import { recordOf } from "../../stored/state/pack_records.ts";
+import { hasPins } from "../../stored/state/pins.ts";
+import { waitingInRequests } from "../requests/records.ts";
+import { holdLookup } from "../../stored/state/requests.ts";
+import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../../stored/state/queues.ts";
+import { lastRehearsals, type RehearsalStatus } from "../../stored/state/rehearsals.ts";
+import { stampForStaging } from "../../stored/state/stamp.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { changedSince, lastLook } from "../../transfer/copy/ages.ts";
+import { copyCursor } from "../../transfer/copy/cursor.ts";
+import { heirsUpTo } from "../../transfer/copy/names.ts";
+import { type Failure, failureOf } from "../../stored/copies/retries.ts";
+import {
+  MAX_COUNTED,
+  MAX_NAMED,
+  nameOf,
+  type Subject,
+  survey,
+  surveyTrees,
+} from "../../stored/copies/survey.ts";
+import { longestPins, type ShownPin } from "../requests/pins.ts";
+import { type OfflineStatus, packStatus } from "./pack_status.ts";
+import { heldWriters, type WriterStatus } from "./writers.ts";
+import { isGood, type Safety, safetyOf, stateOn } from "../../stored/copies/safety.ts";
+import { type RulesStatus, rulesStatus } from "../../transfer/copy/changed_rules.ts";
+
+/** For so long `status` waits to see whether an agent serves this node's readers. */
+const PATIENCE_MS = 2 * TOLD_WAIT_MS, POLL_MS = 200;
+
+/** Times are milliseconds since 1970. */
+export interface ArchiveStatus extends Health {
+  readonly archive: string;
+  /** When this was read. */
+  readonly time: number;
+  /** The settings that ages and `space` are judged by. */
+  readonly settings: { settleMs: number; catalogEveryMs: number; releaseAbove: number };
+  readonly agents: AgentStatus[];
+  /** An agent runs that cannot write its entry, so `agents` may be wrong. */
+  readonly hasMuteAgent: boolean;
+  /** None of `agents` is on the host that has asked. */
+  readonly lacksOwnAgent: boolean;
+  /** Bytes of the data device, and those of the metadata device without its reserve. */
+  readonly space: { total: number; free: number };
+  readonly metaSpace: { total: number; free: number };
+  readonly offline: OfflineStatus;
+  /** `host`: the one that uses it, if that is not this one. */
+  readonly targets: { name: string; problem: string | null; host?: string; state?: TargetState }[];
+  /** Of the targets that have `lock_for`. */
+  readonly locks: LockStatus[];
+  /** The last of each target that has had one. */
+  readonly rehearsals: RehearsalStatus[];
+  /**
+   * Files that lack a copy. No change without a copy was made before `oldest`. `isPartial`: there may
+   * be more than were counted.
+   */
+  readonly backlog: { files: number; bytes: number; oldest: number | null; isPartial: boolean };
+  readonly failures: (Failure & { path: string })[];
+  /** Files that programs on this node wait for. */
+  readonly waiters: string[];
+  /** No agent has taken note of them. */
+  readonly areWaitersIgnored: boolean;
+  /** On all nodes. */
+  readonly writers: WriterStatus[];
+  readonly stageRequests: number;
+  readonly incompletePacks: number;
+  /** They are on all of their targets, and were not read back since a restore. */
+  readonly unreadPacks: number;
+  readonly rules: RulesStatus;
+  readonly newestPoint: number | null;
+  readonly imports: ImportStatus[];
+}
+
+export interface FileStatus {
+  readonly ino: number;
+  readonly path: string;
+  readonly size: number;
+  readonly data: "online" | "offline" | "partly offline";
+  /** Counted from 1. */
+  readonly rules: readonly number[];
+  readonly safety: Safety["level"];
+  readonly copies: Safety["copies"];
+  /** Of the whole file; null where it has no copy, holes or several pieces. */
+  readonly sha256: string | null;
+  readonly pieces: readonly Piece[];
+  readonly failure: Failure | null;
+  /** Of an imported file that needs its source: that source. */
+  readonly source?: string;
+  /** Of the pins that cover it, the one that lasts longest. */
+  readonly pin?: ShownPin;
+  /** The ids of the stage requests that hold it. */
+  readonly requests?: readonly string[];
+}
+
+/** Returns whether it stopped at the limit. */
+export async function visit(
+  archive: Archive,
+  index: AsyncIterable<Position[]>,
+  use: (file: Subject) => unknown,
+): Promise<boolean> {
+  let seen = 0;
+  for await (const entries of index) {
+    for (const file of (await survey(archive, entries)).files) await use(file);
+    if ((seen += entries.length) >= MAX_COUNTED) return true;
+  }
+  return false;
+}
+
+export async function uncopied(
+  archive: Archive,
+): Promise<Pick<ArchiveStatus, "backlog" | "failures">> {
+  const { volume } = archive, copies = await Copies.of(archive), counted = new Set<number>();
+  const failures: ArchiveStatus["failures"] = [], look = await lastLook(archive);
+  let bytes = 0, oldest: number | null = null;
+  const count = async (file: Subject) => {
+    const { info } = file, failure = failureOf(info);
+    if (counted.has(info.ino) || awaitsItsImport(info) || !await copies.needsPacking(file)) return;
+    counted.add(info.ino);
+    bytes += info.size;
+    oldest = Math.min(oldest ?? Infinity, changedSince(info, look));
+    if (failure && failures.length < MAX_NAMED) failures.push({ path: nameOf(file), ...failure });
+  };
+  const cursor = await copyCursor(archive);
+  const stops = [
+    await visit(archive, TO_COPY.walk(volume, FOREVER), count),
+    await visit(archive, volume.walk("committed_data_seq", cursor, FOREVER), count),
+    await visit(archive, CHANGED.walk(volume, FOREVER), count),
+  ];
+  // A backlog that is too long to count has too many names to look up.
+  for await (const heirs of heirsUpTo(archive, stops.includes(true) ? REPLACED : FOREVER)) {
+    for (const { file, since } of heirs) {
+      await count(file);
+      oldest = Math.min(oldest ?? since, since);
+    }
+  }
+  if (stops.includes(true)) oldest = Math.min(oldest ?? Infinity, look.at);
+  return {
+    backlog: { files: counted.size, bytes, oldest, isPartial: stops.includes(true) },
+    failures,
+  };
+}
+
+/**
+ * Whether a program on this node keeps waiting while no agent tells of a waiter. That finds a node
+ * without an agent, and an agent that hangs.
+ */
+async function areWaitersIgnored(archive: Archive, host: string | undefined): Promise<boolean> {
+  const { volume, clock } = archive;
+  let waiting = new Set((await volume.waiters()).map(({ ino }) => ino));
+  for (let waited = 0; waiting.size > 0; waited += POLL_MS) {
+    const agents = (await runningAgents(archive)).filter((a) => a.host === (host ?? a.host));
+    if (agents.some(({ alerts, waitingSince }) => alerts === null || waitingSince !== null)) break;
+    if (waited >= PATIENCE_MS) return true;
+    await clock.sleep(POLL_MS);
+    waiting = waiting.intersection(new Set((await volume.waiters()).map(({ ino }) => ino)));
+  }
+  return false;
+}
+
+/** `host`: this one's name, by which its agent is known among those of other nodes. */
+export async function archiveStatus(archive: Archive, host?: string): Promise<ArchiveStatus> {
+  const { volume, policy } = archive;
+  await volume.sync();
+  const targets = await Promise.all(
+    archive.targets.entries().map(async ([name, target]) => {
+      if (target instanceof ElsewhereTarget) return { name, problem: null, host: target.host };
+      const state = await requireOwnedByListing(archive, target)
+        .then((id) => new LastStored(archive, target, id).state()).catch(survivable);
+      return state instanceof FsError
+        ? { name, problem: state.message }
+        : { name, problem: null, state };
+    }),
+  );
+  let stageRequests = (await waitingInRequests(archive)).files,
+    incompletePacks = 0,
+    unreadPacks = 0;
+  await visit(archive, TO_STAGE.walk(volume, FOREVER), () => stageRequests++);
+  const copies = await Copies.of(archive);
+  await visit(archive, INCOMPLETE.walk(volume, FOREVER), ({ info }) => {
+    const record = recordOf(info),
+      states = copies.namesOf(record).map((n) => stateOn(copies, n, record));
+    if (record === null || !states.every(isGood)) incompletePacks++;
+    else if (copies.names.some((name) => copies.isUnread(name, record))) unreadPacks++;
+  });
+  const packs = await packStatus(archive), newestPoint = await newestPointTime(archive);
+  const lacking = incompletePacks + packs.endangered.files + packs.offline.withoutCopy;
+  const hasAllCopies = lacking === 0 &&
+    targets.every(({ problem, state }) => problem === null && state !== "went back");
+  const areIgnored = await areWaitersIgnored(archive, host), agents = await runningAgents(archive);
+  return {
+    archive: archive.id,
+    time: archive.clock.now(),
+    settings: {
+      settleMs: policy.settleMs,
+      catalogEveryMs: policy.catalog.everyMs,
+      releaseAbove: policy.release.above,
+    },
+    areWaitersIgnored: areIgnored,
+    agents,
+    lacksOwnAgent: !agents.some((agent) => agent.host === (host ?? agent.host)),
+    hasMuteAgent: await hasMuteAgent(archive),
+    space: await volume.dataSpace(),
+    metaSpace: await volume.metaSpace(),
+    targets,
+    locks: await Promise.all(
+      archive.targets.values().filter(({ locks }) => locks).map((t) => lockStatus(archive, t)),
+    ),
+    rehearsals: await lastRehearsals(archive),
+    ...await uncopied(archive),
+    waiters: (await survey(archive, await volume.waiters())).files.map(nameOf),
+    writers: await heldWriters(archive),
+    stageRequests,
+    incompletePacks,
+    unreadPacks,
+    rules: await rulesStatus(archive),
+    newestPoint,
+    imports: await importStatuses(archive, { hasAllCopies, newestPoint }),
+    ...packs,
+  };
+}
+
+export async function statusOf(copies: Copies, file: Subject): Promise<FileStatus> {
+  const { info, verdict } = file, stamp = stampForStaging(info), pieces = stamp?.pieces ?? [];
+  const { level, copies: states } = await safetyOf(copies, file), origin = originOf(info);
+  return {
+    ino: info.ino,
+    path: nameOf(file),
+    size: info.size,
+    data: info.offlineBlocks === 0
+      ? "online"
+      : info.onlineBlocks === 0
+      ? "offline"
+      : "partly offline",
+    rules: verdict?.rules ?? [],
+    safety: level,
+    copies: states,
+    sha256: pieces[0]?.length === info.size ? pieces[0].sha256 : null,
+    pieces,
+    failure: failureOf(info),
+    ...origin &&
+      { source: (await new Imports(copies.archive).get(origin.import))?.name ?? "unknown" },
+  };
+}
+
+/** Of the regular files among `roots` and below them. */
+export async function* fileStatuses(archive: Archive, roots: readonly number[]) {
+  for await (const { files, unreadable: [broken] } of surveyTrees(archive, roots)) {
+    const copies = await Copies.of(archive);
+    const infos = files.map(({ info }) => info);
+    const pins = await hasPins(archive) ? await longestPins(archive, infos) : [];
+    const holdersOf = await holdLookup(archive, infos);
+    for (const [i, file] of files.entries()) {
+      const pin = pins.at(i), holders = holdersOf(file.info);
+      if (holders instanceof FsError) throw holders;
+      const held = holders.length > 0 && { requests: holders.map(({ head }) => head.id) };
+      yield { ...await statusOf(copies, file), ...pin && { pin }, ...held };
+    }
+    if (broken) {
+      throw new FsError(broken.error.errno, `inode ${broken.ino}: ${broken.error.message}`);
+    }
+  }
+}

@@ -1,0 +1,162 @@
+/**
+ * The two kinds of objects that labels and catalog consist of (docs/spec/archive-format.md): documents,
+ * which carry their own sum, and compressed segments, whose sum is in a document.
+ *
+ * Invariant: no byte is parsed or decompressed before its sum was checked. The runtime's zstd returns
+ * half of a cut frame without an error.
+ */
+
+import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import { bytesOfText, textOfBytes } from "../../../format/text.ts";
+import { DamageError, isTargetFailure, NotUnderstoodError } from "../../base/errors.ts";
+import { NEWEST_FORMAT } from "../../base/format.ts";
+import { isCount, parseJson } from "../../base/json.ts";
+import { sha256Of } from "../pack/manifest.ts";
+import { sourceOf, type Target } from "../../base/target.ts";
+
+/** Of any object, stored or decompressed. */
+export const MAX_OBJECT_BYTES = 256 << 20;
+const SUM_LINE_BYTES = 65;
+
+export interface Segment {
+  readonly key: string;
+  readonly length: number;
+  readonly sha256: string;
+}
+
+/** The target answered, and the object is damaged or not there. */
+export const isLost = (e: unknown): boolean =>
+  e instanceof DamageError || isTargetFailure(e, "missing");
+
+/** For `catch`. */
+export function nullIfLost(e: unknown): null {
+  if (!isLost(e)) throw e;
+  return null;
+}
+
+const damage = (target: Target, key: string, what: string): DamageError =>
+  new DamageError(`target ${target.name}: ${key} ${what}`);
+
+async function readObject(target: Target, key: string, most: number): Promise<Uint8Array> {
+  const chunks: [Uint8Array, at: number][] = [];
+  let length = 0;
+  for await (const chunk of target.read(key, { uncached: true })) {
+    chunks.push([new Uint8Array(chunk), length]);
+    length += chunk.length;
+    if (length > most) throw damage(target, key, "is too long");
+  }
+  const bytes = new Uint8Array(length);
+  for (const [chunk, at] of chunks) bytes.set(chunk, at);
+  return bytes;
+}
+
+export async function hasObject(target: Target, key: string): Promise<boolean> {
+  try {
+    await target.sizeOf(key);
+    return true;
+  } catch (e) {
+    if (isTargetFailure(e, "missing")) return false;
+    if (e instanceof DamageError) return true;
+    throw e;
+  }
+}
+
+export async function storeVerified(target: Target, key: string, bytes: Uint8Array): Promise<void> {
+  await target.store(key, sourceOf(bytes));
+  if (sha256Of(await readObject(target, key, bytes.length)) === sha256Of(bytes)) return;
+  throw damage(target, key, "does not read back as it was stored");
+}
+
+/** Labels and heads have the `format` of their archive. Other documents are the same in all. */
+export function encodeDocument(fields: object): Uint8Array {
+  const line = `${JSON.stringify({ format: 1, ...fields })}\n`;
+  return bytesOfText(`${line}${sha256Of(bytesOfText(line))}\n`);
+}
+
+export async function readDocument<T>(
+  target: Target,
+  key: string,
+  isSound: (value: T) => boolean,
+): Promise<T> {
+  const bytes = await readObject(target, key, MAX_OBJECT_BYTES);
+  const line = bytes.subarray(0, -SUM_LINE_BYTES);
+  if (textOfBytes(bytes.subarray(line.length)) !== `${sha256Of(line)}\n`) {
+    throw damage(target, key, "has a wrong checksum");
+  }
+  const value = parseJson<T & { format: number }>(textOfBytes(line), (v) => isCount(v.format));
+  if (value !== null && value.format > NEWEST_FORMAT) {
+    const what = `${key} has format ${value.format}: it needs a newer scoutfs`;
+    throw new NotUnderstoodError(`target ${target.name}: ${what}`);
+  }
+  if (value === null || !isSound(value)) throw damage(target, key, "is damaged");
+  return value;
+}
+
+export function encodeSegment(key: string, plain: Uint8Array): [Segment, Uint8Array] {
+  const bytes = zstdCompressSync(plain);
+  return [{ key, length: bytes.length, sha256: sha256Of(bytes) }, bytes];
+}
+
+/** Of the segment's key and those of its spares, which stand in for it when it is damaged. */
+export const sparesPrefix = ({ key }: Segment): string => key.replace(/zst$/, "");
+
+/** As it is stored. */
+export async function readCompressed(target: Target, segment: Segment): Promise<Uint8Array> {
+  const read = async (key: string) => {
+    const bytes = await readObject(target, key, segment.length);
+    if (sha256Of(bytes) !== segment.sha256) throw damage(target, key, "has a wrong checksum");
+    return bytes;
+  };
+  try {
+    return await read(segment.key);
+  } catch (e) {
+    for await (const key of isLost(e) ? target.list(sparesPrefix(segment)) : []) {
+      const bytes = key === segment.key ? null : await read(key).catch(nullIfLost);
+      if (bytes !== null) return bytes;
+    }
+    throw e;
+  }
+}
+
+export async function readSegment(target: Target, segment: Segment): Promise<Uint8Array> {
+  const { key } = segment, bytes = await readCompressed(target, segment);
+  try {
+    return zstdDecompressSync(bytes, { maxOutputLength: MAX_OBJECT_BYTES });
+  } catch (e) {
+    throw damage(target, key, `cannot be decompressed: ${(e as Error).message}`);
+  }
+}
+
+/** Documents that are numbered from 1 on each target. */
+export class Series<T> {
+  constructor(readonly folder: string, private readonly isSound: (value: T) => boolean) {}
+
+  key(nr: number): string {
+    return `${this.folder}${`${nr}`.padStart(10, "0")}`;
+  }
+
+  /** Ascending: all, or those above `after`. */
+  async numbers(target: Target, after = 0): Promise<number[]> {
+    const keys = target.list(this.folder, after > 0 ? this.key(after) : "");
+    return this.numbersIn(await Array.fromAsync(keys));
+  }
+
+  /** Of the keys in its folder. */
+  numbersIn(keys: readonly string[]): number[] {
+    return keys.map((key) => key.slice(this.folder.length)).filter((nr) => /^\d{10}$/.test(nr))
+      .map(Number);
+  }
+
+  read(target: Target, nr: number): Promise<T> {
+    return readDocument(target, this.key(nr), this.isSound);
+  }
+
+  /** Null if it is damaged or missing. */
+  find(target: Target, nr: number): Promise<T | null> {
+    return this.read(target, nr).catch(nullIfLost);
+  }
+
+  store(target: Target, nr: number, value: T & object): Promise<void> {
+    return storeVerified(target, this.key(nr), encodeDocument(value));
+  }
+}

@@ -1,0 +1,113 @@
+/** What the records of packs say of a file's copies, in the configuration's names of targets. */
+
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { Verdict } from "../../base/policy/policy.ts";
+import type { Archive } from "../state/home.ts";
+import { isUnlinked } from "../state/inodes.ts";
+import { type Copy, type PackRecord, PackRecords } from "../state/pack_records.ts";
+import type { Stamp } from "../state/stamp.ts";
+import { Editions } from "./editions.ts";
+import type { CopyLocation } from "./listing.ts";
+import { SharedReads } from "./shared_reads.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+
+/** What decides whether a file needs a copy. */
+interface Judged {
+  readonly info: InodeInfo;
+  readonly verdict: Verdict | null;
+  readonly stamp: Stamp | null;
+}
+
+/** Remembers what it has read: make one for each batch of work. */
+export class Copies {
+  readonly records: PackRecords;
+  /** Of all configured targets. */
+  readonly names: readonly string[];
+  readonly editions: Editions;
+  readonly sharedReads = new SharedReads();
+
+  /** `ids`: of the targets that this volume has labelled. Of two names for one place, only the first has it. */
+  private constructor(readonly archive: Archive, readonly ids: ReadonlyMap<string, string>) {
+    this.records = new PackRecords(archive);
+    this.names = [...archive.targets.keys()];
+    this.editions = new Editions(archive.id);
+  }
+
+  static async of(archive: Archive): Promise<Copies> {
+    const ids = new Map<string, string>();
+    for (const [name, id] of await archive.home.targetIds(archive.targets.keys())) {
+      if (!ids.values().some((other) => other === id)) ids.set(name, id);
+    }
+    return new Copies(archive, ids);
+  }
+
+  on(name: string, record: PackRecord | null): Copy | undefined {
+    return record?.copies.get(this.ids.get(name) ?? "");
+  }
+
+  isVerified(name: string, record: PackRecord | null): boolean {
+    return this.on(name, record)?.state === "verified";
+  }
+
+  /** A restore has seen the pack there, and nobody has read it back since. */
+  isUnread(name: string, record: PackRecord | null): boolean {
+    return this.on(name, record) === undefined && record?.unread?.includes(name) === true;
+  }
+
+  /** Whether the pack has a copy there, or is to get one. */
+  belongs(name: string, record: PackRecord): boolean {
+    return record.targets.includes(name) || this.on(name, record) !== undefined;
+  }
+
+  /** The targets that it `belongs` on. */
+  namesOf(record: PackRecord | null): string[] {
+    return record === null ? [] : this.names.filter((name) => this.belongs(name, record));
+  }
+
+  verifiedOn(record: PackRecord | null): string[] {
+    return this.names.filter((name) => this.isVerified(name, record));
+  }
+
+  /** Of the copies that are recorded on these targets. */
+  locationsOn(names: readonly string[], record: PackRecord | null): CopyLocation[] {
+    return names.flatMap((name) => {
+      const key = this.on(name, record)?.key;
+      return key === undefined ? [] : [{ target: this.archive.targets.get(name)!, key }];
+    });
+  }
+
+  packsOf({ pieces }: Stamp): Promise<(PackRecord | null)[]> {
+    return Promise.all(pieces.map((piece) => this.records.get(piece.pack)));
+  }
+
+  /** Records and reports the damage, if that copy was thought good. */
+  async markBad(record: PackRecord | null, { target: { name }, key }: CopyLocation, e: FsError) {
+    const { clock, monitor } = this.archive, copy = this.on(name, record);
+    if (record === null || copy?.key !== key || copy.state !== "verified") return;
+    const id = this.ids.get(name)!, bad = { ...copy, state: "bad", at: clock.now() } as const;
+    // One that was drained or reclaimed since the caller read the record is bad for the caller alone.
+    const fresh = await new PackRecords(this.archive).get(record.id);
+    if (this.on(name, fresh)?.key !== key) return void record.copies.set(id, bad);
+    monitor.failures.badCopy++;
+    const line = `error: target ${name}: bad copy ${key}: ${e.message}`;
+    monitor.log(line, { pack: record.id, target: name });
+    await this.records.setCopy(record, id, bad);
+  }
+
+  /**
+   * Whether the file has to go into a new pack. That can be spared where its packs may get the
+   * targets that it lacks (copy/added_targets.ts).
+   */
+  async needsPacking({ info, verdict, stamp }: Judged): Promise<boolean> {
+    if (verdict?.copies.length === 0 || isUnlinked(info)) return false;
+    if (verdict === null || stamp === null) return true;
+    for (const { pack } of stamp.pieces) if (!await this.serves(pack, verdict.copies)) return true;
+    return false;
+  }
+
+  /** Whether the pack has a good copy, and is on all of these targets or is to get there. */
+  async serves(pack: string, names: readonly string[]): Promise<boolean> {
+    const record = await this.records.get(pack);
+    return this.verifiedOn(record).length > 0 && names.every((name) => this.belongs(name, record!));
+  }
+}

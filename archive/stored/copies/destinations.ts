@@ -1,0 +1,301 @@
+/**
+ * Storing packs on targets, and leaving alone those that fail.
+ *
+ * Invariants:
+ * - Nothing is stored on a target that is not this volume's at that moment.
+ * - A copy is *verified* when it was read back whole, past the caches. A cold one cannot be read: the
+ *   pack is checked before, the server checks what it gets, and the size must be right.
+ */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import { isOutdated, renewed } from "../../base/env.ts";
+import {
+  DamageError,
+  isTargetFailure,
+  SpoolError,
+  survivable,
+  TargetError,
+} from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import type { Hashers } from "../../base/hasher.ts";
+import { checkPack } from "../pack/check.ts";
+import {
+  manifestBytes,
+  manifestKey,
+  packKey,
+  packOfKey,
+  packPrefix,
+  readManifest,
+} from "../pack/manifest.ts";
+import type { SealedPack } from "../pack/writer.ts";
+import type { Archive } from "../state/home.ts";
+import { LastStored } from "../state/last_stored.ts";
+import { requireOwned } from "../state/ownership.ts";
+import type { Copy } from "../state/pack_records.ts";
+import { tapesOf } from "../../base/media.ts";
+import {
+  type CheckObject,
+  chunksOf,
+  isAtHand,
+  sourceOf,
+  type StoreBatch,
+  type Target,
+} from "../../base/target.ts";
+import { checkCopy, markLostOnTapes, readBack, secureFound } from "./copy_checks.ts";
+
+const FIRST_PAUSE_MS = 2000;
+/** A target that lies or lets nothing be read keeps a useless pack of each try; one that refuses, none. */
+const MAX_PAUSE_MS = { refusing: 20_000, lying: 3_600_000 };
+
+/**
+ * Writes the catalog to the tapes when that is due, or `now`, and records the copies that they have
+ * lost. What fails on a tape is an alert.
+ */
+export async function tendTapes(archive: Archive, { now = false } = {}): Promise<void> {
+  for (const target of archive.targets.values()) {
+    await tapesOf(target)?.tend(now);
+    await markLostOnTapes(archive, target).catch((e: unknown) => {
+      // `tend` has raised an alert for records that cannot be read.
+      if (!(e instanceof TargetError)) throw e;
+    });
+  }
+}
+
+/** A verified copy on the target with the label `id`, for the caller to record; or why there is none. */
+export type Stored = { readonly id: string; readonly copy: Copy } | FsError;
+
+/** A pack in a batch. It is no copy until `verify` says so. */
+export interface Unverified {
+  readonly id: string;
+  readonly pack: string;
+  readonly key: string;
+}
+
+/** The target has taken a pack, and then failed to show it. */
+class ReadBackError extends TargetError {
+  constructor({ target, kind, message }: TargetError) {
+    super(target, kind, "");
+    this.message = message;
+  }
+}
+
+interface Trouble {
+  readonly error: FsError;
+  readonly at: number;
+  readonly pauseMs: number;
+}
+
+export class Destinations {
+  /** Of targets whose last store failed. */
+  readonly #troubles = new Map<string, Trouble>();
+  readonly #unreached = new Set<string>();
+  #latest: Destinations = this;
+
+  constructor(private readonly archive: Archive) {}
+
+  /** Those of the configuration that is in force now. */
+  renewed(): Destinations {
+    if (isOutdated(this.#latest.archive)) this.#latest = new Destinations(renewed(this.archive));
+    return this.#latest;
+  }
+
+  /** The id of a target that is there and ours; otherwise why not, which is an alert too. */
+  async reach(name: string): Promise<string | FsError> {
+    const { monitor } = this.archive, id = await requireOwned(this.archive, name).catch(survivable);
+    this.#unreached[id instanceof FsError ? "add" : "delete"](name);
+    if (id instanceof FsError) monitor.raise(`target ${name}`, id.message);
+    else if (!this.#troubles.has(name)) monitor.clear(`target ${name}`);
+    return id;
+  }
+
+  /** False if the target was away or foreign when it was asked last. */
+  wasReached(name: string): boolean {
+    return !this.#unreached.has(name);
+  }
+
+  /** As `reach`, but not during the pause after a store that failed. */
+  async writable(name: string): Promise<string | FsError> {
+    return this.#pauseOf(name)?.error ?? await this.reach(name);
+  }
+
+  #pauseOf(name: string): Trouble | undefined {
+    const trouble = this.#troubles.get(name), now = this.archive.clock.now();
+    return trouble && Math.abs(now - trouble.at) < trouble.pauseMs ? trouble : undefined;
+  }
+
+  /** `written` is awaited before the read-back. From its call on, the pack's bytes are not needed. */
+  store(name: string, pack: SealedPack, written?: () => Promise<unknown>): Promise<Stored> {
+    return this.#write(name, pack, async (target, id) => {
+      const key = packKey(pack.id, await freeGeneration(target, pack));
+      return await this.#storeAt(target, id, key, pack, written);
+    });
+  }
+
+  /**
+   * As `store`, of a copy that is missing, or bad at `badKey`. Other processes repair too, so one that has
+   * appeared there is taken if it reads back. That one may be old, so it does not count as stored last.
+   */
+  repair(name: string, pack: SealedPack, badKey: string | undefined): Promise<Stored> {
+    return this.#write(name, pack, async (target, id) => {
+      const generation = await freeGeneration(target, pack);
+      const last = generation > 0 ? packKey(pack.id, generation - 1) : null;
+      const isMade = last !== null && last !== badKey && isAtHand(target) &&
+        await checkCopy(target, last, pack, this.archive.hashers).catch(unreadable) === undefined;
+      if (!isMade) return await this.#storeAt(target, id, packKey(pack.id, generation), pack);
+      await secureFound(this.archive, { target, key: last });
+      this.#recovered(name);
+      return this.#verified(id, last);
+    });
+  }
+
+  async #storeAt(
+    to: Target,
+    id: string,
+    key: string,
+    pack: SealedPack,
+    written?: () => Promise<unknown>,
+  ) {
+    await storeVerified(to, key, pack, this.archive.hashers, written);
+    await new LastStored(this.archive, to, id).advance(key);
+    this.#recovered(to.name);
+    return this.#verified(id, key);
+  }
+
+  /** Adds the pack to a batch of the target. Afterwards its bytes are no longer needed. */
+  append(name: string, batch: StoreBatch, pack: SealedPack): Promise<Unverified | FsError> {
+    return this.#write(name, pack, async (target, id) => {
+      const key = packKey(pack.id, await freeGeneration(target, pack));
+      await batch.add(key, pack, checkOf(pack, this.archive.hashers));
+      // Now, because the target may list the pack long before it is read back.
+      await storeManifest(target, pack, key, await manifestOf(pack));
+      return { id, pack: pack.id, key };
+    });
+  }
+
+  /** Finishes a batch. `appended` has all that `append` returned for it, and gives the order. */
+  async verify(
+    name: string,
+    batch: StoreBatch,
+    appended: readonly (Unverified | FsError)[],
+  ): Promise<Stored[]> {
+    const failures = await batch.finish();
+    // However many packs one fault has cost, the pause grows only once.
+    let failure: FsError | undefined;
+    const results = appended.map((one) => {
+      if (one instanceof FsError) return one;
+      const cause = failures.get(one.key);
+      if (cause === undefined) return this.#verified(one.id, one.key);
+      return failure ??= this.#failed(name, one.pack, cause);
+    });
+    const good = results.filter((result): result is Exclude<Stored, FsError> => "copy" in result);
+    if (good.length === 0) return results;
+    const { id, copy: { key } } = good.at(-1)!;
+    try {
+      await new LastStored(this.archive, this.archive.targets.get(name)!, id).advance(key);
+    } catch (e) {
+      failure = this.#failed(name, packOfKey(key)!, survivable(e));
+      return results.map(() => failure!);
+    }
+    if (good.length === results.length) this.#recovered(name);
+    return results;
+  }
+
+  async #write<T>(name: string, pack: SealedPack, write: (to: Target, id: string) => Promise<T>) {
+    const id = await this.writable(name);
+    if (id instanceof FsError) return id;
+    await this.archive.home.requireWritable();
+    const { monitor } = this.archive;
+    monitor.storingBytes += pack.size;
+    try {
+      return await write(this.archive.targets.get(name)!, id);
+    } catch (e) {
+      if (e instanceof SpoolError) throw e;
+      return this.#failed(name, pack.id, survivable(e));
+    } finally {
+      monitor.storingBytes -= pack.size;
+    }
+  }
+
+  #verified(id: string, key: string): Stored {
+    return { id, copy: { key, state: "verified", at: this.archive.clock.now() } };
+  }
+
+  #recovered(name: string): void {
+    this.#troubles.delete(name);
+    this.archive.monitor.clear(`target ${name}`);
+  }
+
+  #failed(name: string, pack: string, cause: FsError): FsError {
+    const lies = cause instanceof DamageError, { clock, monitor } = this.archive;
+    const line = `pack ${pack} does not read back as it was written: ${cause.message}`;
+    const error = lies ? new TargetError(name, "unavailable", line) : cause;
+    const doubled = 2 * (this.#troubles.get(name)?.pauseMs ?? FIRST_PAUSE_MS / 2);
+    // A store that fails during a pause began before it, and has met the same fault.
+    const pauseMs = Math.min(
+      this.#pauseOf(name)?.pauseMs ?? doubled,
+      MAX_PAUSE_MS[lies || cause instanceof ReadBackError ? "lying" : "refusing"],
+    );
+    this.#troubles.set(name, { error, at: clock.now(), pauseMs });
+    monitor.raise(`target ${name}`, error.message);
+    return error;
+  }
+}
+
+/** Keys that are taken belong to bad copies, or to tries that were interrupted. */
+async function freeGeneration(target: Target, pack: SealedPack): Promise<number> {
+  const taken = await Array.fromAsync(target.list(packPrefix(pack.id)));
+  let generation = 0;
+  while (taken.includes(packKey(pack.id, generation))) generation++;
+  return generation;
+}
+
+/** It holds on to neither the pack's writer nor its buffers. */
+const checkOf =
+  ({ id, seal, fingerprints }: SealedPack, hashers: Hashers): CheckObject => (chunks) =>
+    checkPack(chunks, { id, seal, fingerprints }, hashers);
+
+const manifestOf = (pack: SealedPack): Promise<Uint8Array> =>
+  manifestBytes(pack.size, async ({ offset, length }) => {
+    const bytes = new Uint8Array(length);
+    await pack.read(bytes, offset);
+    return bytes;
+  });
+
+async function storeVerified(
+  target: Target,
+  key: string,
+  pack: SealedPack,
+  hashers: Hashers,
+  written?: () => Promise<unknown>,
+): Promise<void> {
+  if (target.isCold) {
+    await storeManifest(target, pack, key, await checkPack(chunksOf(pack), pack, hashers));
+  }
+  const draft = pack.drafts?.get(target.name);
+  if (draft !== undefined) await draft.commit(key, pack.size);
+  else {
+    // Another host may be making the same copy. It counts if it reads back, which a cold one cannot.
+    await target.store(key, pack).catch((e) => {
+      if (!isTargetFailure(e, "exists") || target.isCold) throw e;
+    });
+  }
+  await written?.();
+  if (target.media === undefined) {
+    await checkCopy(target, key, pack, hashers).catch((e) => {
+      throw isTargetFailure(e, "unavailable") ? new ReadBackError(e) : e;
+    });
+  } else {
+    // A restore reads every manifest, and must not load every tape for that.
+    const manifest = await readBack(target, key, pack, hashers);
+    await storeManifest(target, pack, key, manifest);
+  }
+}
+
+async function storeManifest(target: Target, pack: SealedPack, key: string, manifest: Uint8Array) {
+  try {
+    await target.store(manifestKey(pack.id), sourceOf(manifest));
+    await readManifest(target, key);
+  } catch (e) {
+    if (!isTargetFailure(e, "exists")) throw e;
+  }
+}

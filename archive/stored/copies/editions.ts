@@ -1,0 +1,73 @@
+/**
+ * Finds a piece in another edition of its pack (archive/stored/pack/editions.ts), for staging, restoring and
+ * reclaiming alike.
+ *
+ * Invariant: only the manifests on the targets decide. The volume may have no record of an edition,
+ * as after a snapshot was put back.
+ */
+
+import { obstacleAmong, TargetError } from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import type { Tables } from "../../base/tables.ts";
+import { contentsOf, movedTo } from "../pack/editions.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { type ListedPack, readListedManifest } from "./listing.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+
+export class Editions {
+  /** So that a manifest which cannot be read is asked for once, and not for each file. */
+  readonly #failures = new WeakMap<ListedPack, FsError>();
+  /** Files that are staged together are sorted by pack. */
+  #last: { id: string; pieces: ReadonlyMap<string, Piece> } | null = null;
+  readonly #spooled = new Set<string>();
+
+  /** `tables` keep all manifests, for a restore: it goes from pack to pack in the order of the tree. */
+  constructor(private readonly archive: string, private readonly tables?: Tables) {
+    tables?.define(`CREATE TABLE editions (pack TEXT, contents TEXT, piece TEXT,
+      PRIMARY KEY (pack, contents)) WITHOUT ROWID`);
+  }
+
+  /** The pieces that an edition holds, by their `contentsOf`. */
+  async piecesOf(edition: ListedPack): Promise<Map<string, Piece>> {
+    const { entries } = (await readListedManifest(edition, this.archive)).manifest;
+    return new Map(entries.map(({ piece }) => [contentsOf(piece), piece]));
+  }
+
+  /**
+   * Returns the same contents in the first of `editions` that has them, or null if none does. Throws a
+   * TargetError instead of returning null while some manifest cannot be read.
+   */
+  async find(piece: Piece, editions: readonly ListedPack[]): Promise<Piece | null> {
+    const obstacles: TargetError[] = [];
+    for (const edition of editions) {
+      const found = this.#failures.get(edition) ??
+        await this.#memberIn(edition, contentsOf(piece)).catch(unreadable);
+      if (found instanceof FsError) this.#failures.set(edition, found);
+      else if (found !== undefined) return movedTo(piece, found);
+      if (found instanceof TargetError) obstacles.push(found);
+    }
+    if (obstacles.length > 0) throw obstacleAmong(obstacles);
+    return null;
+  }
+
+  async #memberIn(edition: ListedPack, contents: string): Promise<Piece | undefined> {
+    const { id } = edition, { tables } = this;
+    if (this.#last?.id === id) return this.#last.pieces.get(contents);
+    if (this.#spooled.has(id)) {
+      const sql = "SELECT piece FROM editions WHERE pack = ? AND contents = ?";
+      const row = tables!.one<{ piece: string }>(sql, id, contents);
+      return row && JSON.parse(row.piece);
+    }
+    const { pieces } = this.#last = { id, pieces: await this.piecesOf(edition) };
+    for (const [key, piece] of tables ? pieces : []) {
+      tables!.run(
+        "INSERT OR IGNORE INTO editions VALUES (?, ?, ?)",
+        id,
+        key,
+        JSON.stringify(piece),
+      );
+    }
+    if (tables) this.#spooled.add(id);
+    return pieces.get(contents);
+  }
+}

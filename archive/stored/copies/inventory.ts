@@ -1,0 +1,254 @@
+/**
+ * The one inventory of a volume's packs, for reclaiming, draining, verifying and comparing the records
+ * with the targets. It is in the spool, and only a few packs are in memory at a time, with all their
+ * editions.
+ *
+ * Invariant: the records are read before the targets are listed. A pack that has a record was stored
+ * before, and so is in the lists.
+ */
+
+import { EIO } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { TargetError } from "../../base/errors.ts";
+import { tapesOf } from "../../base/media.ts";
+import { Tables } from "../../base/tables.ts";
+import { stemOf } from "../pack/editions.ts";
+import type { Manifest } from "../pack/manifest.ts";
+import type { Archive } from "../state/home.ts";
+import { type PackFacts, type PackRecord, storedAt } from "../state/pack_records.ts";
+import { Copies } from "./copies.ts";
+import type { Destinations } from "./destinations.ts";
+import {
+  type CopyLocation,
+  type ListedPack,
+  listingGap,
+  packsOn,
+  readListedManifest,
+} from "./listing.ts";
+import { PackReader } from "./pack_reader.ts";
+import type { SealedPack } from "../pack/writer.ts";
+
+export interface InventoryPack extends ListedPack {
+  record: PackRecord | null;
+  /** Its manifests on cold targets and tapes. */
+  readonly manifests: CopyLocation[];
+  readonly isMentioned: boolean;
+}
+
+/** A copy or a manifest has its `target`, and its key in `text`. A record has its JSON there. */
+interface Row {
+  readonly pack: string;
+  readonly kind: "record" | "copy" | "manifest" | "mention";
+  readonly target: string;
+  readonly text: string;
+}
+
+interface TakeOptions {
+  /** Only the packs that were mentioned, and their editions, which are looked for one by one. */
+  readonly onlyMentioned?: boolean | undefined;
+  /** A target whose listing fails is an alert, and is left out, as are manifests. Not for whatever removes. */
+  readonly mayLeaveOut?: boolean | undefined;
+}
+
+const PAGE_ROWS = 2048;
+const COLUMNS = "SELECT pack, kind, target, text FROM packs";
+
+export class PackInventory implements Disposable {
+  /** The names of the targets whose listing has come to its end. */
+  readonly listed: string[] = [];
+  /** False if packs or targets were left out. */
+  isWhole = true;
+  /** From `take` on. It is renewed for each page of packs, since it remembers their records. */
+  copies!: Copies;
+  readonly #tables: Tables;
+  #rows = 0;
+
+  constructor(readonly agent: Archive & { readonly destinations: Destinations }) {
+    this.#tables = new Tables(agent.spool);
+    this.#tables.define(`CREATE TABLE packs (pack TEXT, kind TEXT, target TEXT, text TEXT,
+      nr INT, position TEXT, PRIMARY KEY (pack, nr)) WITHOUT ROWID`);
+  }
+
+  get reader(): PackReader {
+    return new PackReader(this.copies);
+  }
+
+  /** Adds a pack that may have neither a record nor a copy. */
+  mention(id: string): void {
+    this.#tables.run("INSERT OR IGNORE INTO packs VALUES (?, 'mention', '', '', -1, '')", id);
+  }
+
+  /** Reads the records, and lists the targets with these names. */
+  async take(names: readonly string[], options: TakeOptions = {}): Promise<void> {
+    const { agent } = this, { monitor } = agent, { onlyMentioned } = options;
+    const { records } = this.copies = await Copies.of(agent);
+    using phase = monitor.begin("listing packs", "object");
+    const add = (...[id, kind, target, text, position = ""]: string[]) => {
+      const sql = "INSERT INTO packs VALUES (?, ?, ?, ?, ?, ?)";
+      this.#tables.run(sql, id, kind, target, text, this.#rows++, position);
+      phase.count++;
+    };
+    this.isWhole = !onlyMentioned;
+    for await (const record of onlyMentioned ? this.#recordsOfMentioned() : records.all()) {
+      add(record.id, "record", "", JSON.stringify({ ...record, copies: [...record.copies] }));
+    }
+    for (const name of names) {
+      try {
+        for await (const row of this.#rowsOn(name, options)) add(...row);
+        this.listed.push(name);
+        if (!onlyMentioned) monitor.clear(`listing ${name}`);
+      } catch (e) {
+        if (!options.mayLeaveOut || !(e instanceof TargetError)) throw e;
+        this.isWhole = false;
+        this.#tables.run("DELETE FROM packs WHERE target = ?", name);
+        monitor.raise(`listing ${name}`, `cannot look for missing packs: ${e.message}`);
+      }
+    }
+  }
+
+  async *#recordsOfMentioned(): AsyncIterable<PackRecord> {
+    for await (const editions of this.editions()) {
+      const records = await Promise.all(editions.map(({ id }) => this.copies.records.get(id)));
+      yield* records.filter((record) => record !== null);
+    }
+  }
+
+  async *#rowsOn(name: string, { onlyMentioned, mayLeaveOut }: TakeOptions) {
+    const target = this.agent.targets.get(name)!, gap = await listingGap(target);
+    if (gap !== null) throw new FsError(EIO, `nothing is removed: ${gap}`);
+    const named = this.#pages().flatMap((stems) => stems.map(([{ pack }]) => pack));
+    for (const pack of onlyMentioned ? named : [undefined]) {
+      for await (const [id, key] of packsOn(target, pack)) {
+        const place = tapesOf(target)?.placeOf(key), file = `${place?.file}`.padStart(10, "0");
+        yield [id, "copy", name, key, place ? `${name} ${place.barcode} ${file}` : ""];
+      }
+    }
+    for await (const key of mayLeaveOut ? [] : target.list("manifests/")) {
+      const id = /\/([0-9a-f]{16})\.jsonl$/.exec(key)?.[1];
+      if (id !== undefined) yield [id, "manifest", name, key];
+    }
+  }
+
+  /** Each page has all rows of its stems, by stem. */
+  *#pages(): Generator<Row[][]> {
+    const sql = `${COLUMNS} WHERE pack > ? ORDER BY pack, nr LIMIT ${PAGE_ROWS}`;
+    for (let after = "", rows: Row[]; (rows = this.#tables.all(sql, after)).length > 0;) {
+      const last = stemOf(rows.at(-1)!.pack), stems = Map.groupBy(rows, ({ pack }) => stemOf(pack));
+      // The page may end among the rows of its last pack.
+      yield [...stems.set(last, this.#rowsOf(last)).values()];
+      after = `${last}g`;
+    }
+  }
+
+  /** All editions of one pack after another. */
+  async *editions(): AsyncIterable<InventoryPack[]> {
+    using phase = this.agent.monitor.begin("checking packs", "pack");
+    for (const page of this.#pages()) {
+      if (phase.count > 0) {
+        // Most packs are dealt with without waiting, which would keep signals and recalls waiting.
+        await this.agent.clock.sleep(0);
+        this.copies = await Copies.of(this.agent);
+      }
+      for (const rows of page) {
+        phase.count++;
+        yield this.#packsOf(rows);
+      }
+    }
+  }
+
+  /**
+   * All packs by their position on the tapes of the target, or of any. In the order of their ids, each
+   * would load a cartridge. Call it once.
+   */
+  *inTapeOrder(name: string | null = null): Generator<InventoryPack> {
+    this.#tables.define("CREATE TABLE turns (pack TEXT)");
+    const order = "max(iif(target = coalesce(?, target), position, '')), pack";
+    this.#tables.run(`INSERT INTO turns SELECT pack FROM packs GROUP BY 1 ORDER BY ${order}`, name);
+    const turns = "SELECT rowid AS id, pack FROM turns WHERE 1";
+    for (const { pack } of this.#tables.paged<Row>(turns, "rowid")) yield this.get(pack);
+  }
+
+  /** The pack as it was when the inventory was taken. */
+  get(id: string): InventoryPack {
+    return this.editionsOf(id).find((pack) => pack.id === id) ?? this.#packOf(id, []);
+  }
+
+  /** As `get`, of all packs that have the stem. */
+  editionsOf(id: string): InventoryPack[] {
+    return this.#packsOf(this.#rowsOf(stemOf(id)));
+  }
+
+  /** Whether a drain has taken a copy of one of its editions since the inventory was taken. */
+  async wasDrained(id: string): Promise<boolean> {
+    for (const { id: edition, record } of this.editionsOf(id)) {
+      const fresh = record && await this.copies.records.reread(edition);
+      if (fresh && record.copies.keys().some((target) => !fresh.copies.has(target))) return true;
+    }
+    return false;
+  }
+
+  /** The targets that it has a copy on, or is to get one. */
+  namesOf({ record }: Pick<InventoryPack, "record">): string[] {
+    return this.copies.namesOf(record);
+  }
+
+  /** When removing it from there costs nothing extra. `since`: for a copy of unknown age. */
+  paidUntil({ record }: InventoryPack, name: string, since: number): number {
+    const paidMs = this.agent.policy.reclaim.paidMs.get(name) ?? 0;
+    const copy = this.copies.on(name, record);
+    return paidMs === 0 ? 0 : paidMs + (copy ? storedAt(copy) : since);
+  }
+
+  /** For a pack without a record. DamageError: no copy has a manifest of this archive. */
+  async learnFacts(pack: InventoryPack): Promise<PackFacts> {
+    return pack.facts = (await readListedManifest(pack, this.agent.id)).facts;
+  }
+
+  /** Makes one from its manifest if it has none. Its copies are then read, and recorded, by mend.ts. */
+  async ensureRecord(pack: InventoryPack): Promise<PackRecord> {
+    const { records } = this.copies;
+    pack.record ??= await records.reread(pack.id) ?? await records.add(await this.learnFacts(pack));
+    return pack.facts = pack.record;
+  }
+
+  /** Stores a copy, or takes one that is there, and records it. Returns its key, or why there is none. */
+  async store(pack: InventoryPack, sealed: SealedPack & PackFacts, name: string) {
+    const { agent, copies, copies: { records } } = this, target = agent.targets.get(name)!;
+    const stored = await agent.destinations.repair(name, sealed, copies.on(name, pack.record)?.key);
+    if (stored instanceof FsError) return stored;
+    pack.facts = pack.record ??= await records.add(sealed);
+    await records.setCopy(pack.record, stored.id, stored.copy);
+    const { key } = stored.copy;
+    const isListed = pack.locations.some((copy) => copy.target === target && copy.key === key);
+    if (!isListed) pack.locations.push({ target, key });
+    return key;
+  }
+
+  async manifestOf(pack: InventoryPack): Promise<Manifest> {
+    return (await readListedManifest(pack, this.agent.id)).manifest;
+  }
+
+  [Symbol.dispose](): void {
+    this.#tables[Symbol.dispose]();
+  }
+
+  #rowsOf(stem: string): Row[] {
+    const sql = `${COLUMNS} WHERE pack > ?1 AND pack < ?1 || 'g' ORDER BY pack, nr`;
+    return this.#tables.all(sql, stem);
+  }
+
+  #packsOf(rows: readonly Row[]): InventoryPack[] {
+    return [...Map.groupBy(rows, ({ pack }) => pack)].map(([id, own]) => this.#packOf(id, own));
+  }
+
+  #packOf(id: string, rows: readonly Row[]): InventoryPack {
+    const all = (kind: Row["kind"]) => rows.filter((row) => row.kind === kind);
+    const located = (kind: Row["kind"]) =>
+      all(kind).map(({ target, text: key }) => ({ target: this.agent.targets.get(target)!, key }));
+    const stored = JSON.parse(all("record")[0]?.text ?? "null");
+    const record: PackRecord | null = stored && { ...stored, copies: new Map(stored.copies) };
+    const locations = located("copy"), manifests = located("manifest");
+    const isMentioned = all("mention").length > 0;
+    return { id, facts: record, record, locations, manifests, isMentioned };
+  }
+}

@@ -1,0 +1,83 @@
+/**
+ * The packs that the targets list, and what their manifests say. Restoring adds what the catalog
+ * knows of each pack, and reclaiming what the volume has on record.
+ */
+
+import { DamageError } from "../../base/errors.ts";
+import { firstReadable } from "../../base/first_readable.ts";
+import { tapesOf } from "../../base/media.ts";
+import { byReadCost, type Target } from "../../base/target.ts";
+import { stemOf } from "../pack/editions.ts";
+import { type Manifest, packOfKey, readManifest } from "../pack/manifest.ts";
+import type { PackFacts } from "../state/pack_records.ts";
+
+/** Where one copy of a pack is. */
+export interface CopyLocation {
+  readonly target: Target;
+  readonly key: string;
+}
+
+export interface ListedPack {
+  readonly id: string;
+  /** From a record or from its manifest; null while neither was read. */
+  facts: PackFacts | null;
+  readonly locations: CopyLocation[];
+}
+
+/** The pack is whole, but belongs to another archive: it is neither used nor removed. */
+export class ForeignPackError extends DamageError {}
+
+/** The copies that a target lists: of all packs, or only of the editions of `id`. */
+export async function* packsOn(
+  target: Target,
+  id?: string,
+): AsyncIterable<[pack: string, key: string]> {
+  const prefix = id === undefined ? "packs/" : `packs/${id.slice(0, 2)}/${stemOf(id)}`;
+  for await (const key of target.list(prefix)) {
+    const pack = packOfKey(key);
+    if (pack !== null) yield [pack, key];
+  }
+}
+
+/** The copies that the targets list of this very edition. */
+export async function locationsOf(targets: Iterable<Target>, id: string): Promise<CopyLocation[]> {
+  const locations: CopyLocation[] = [];
+  for (const target of targets) {
+    for await (const [pack, key] of packsOn(target, id)) {
+      if (pack === id) locations.push({ target, key });
+    }
+  }
+  return locations;
+}
+
+/** Returns why the target may have packs that it does not list, or null. */
+export async function listingGap(target: Target): Promise<string | null> {
+  const barcodes = await tapesOf(target)?.unread() ?? [];
+  if (barcodes.length === 0) return null;
+  return `target ${target.name}: cartridges that were not read may have packs ` +
+    `(${barcodes.join(", ")}): run \`scoutfs archive tape rebuild\` with them, or \`tape forget\``;
+}
+
+export const cheapestFirst = (locations: readonly CopyLocation[]): CopyLocation[] =>
+  locations.toSorted((a, b) => byReadCost(a.target, b.target));
+
+/** Returns the pack's manifest, and its facts: those that were known, or else the manifest's. */
+export async function readListedManifest(
+  { id, facts, locations }: ListedPack,
+  archive: string,
+): Promise<{ manifest: Manifest; facts: PackFacts }> {
+  const { manifest, target, key } = await firstReadable(cheapestFirst(locations), async (at) => {
+    const manifest = await readManifest(at.target, at.key);
+    if (facts === null || manifest.trailer.seal === facts.seal) return { manifest, ...at };
+    throw new DamageError("it has another manifest");
+  });
+  const { head, entries, trailer: { seal } } = manifest, { repacked } = head;
+  if (head.archive !== archive) {
+    throw new ForeignPackError(`target ${target.name}: ${key} belongs to another archive`);
+  }
+  if (facts !== null) return { manifest, facts };
+  // It may have been drained onto other targets since it was made.
+  const targets = [...new Set([...head.targets, ...locations.map(({ target }) => target.name)])];
+  const size = await target.sizeOf(key);
+  return { manifest, facts: { id, size, seal, targets, pieces: entries.length, repacked } };
+}

@@ -1,0 +1,229 @@
+/**
+ * The recorded copies by the medium that they lie on (a cartridge, or a whole target), and the records
+ * by their kind. Both come from the tallies (state/tally.ts), so the cost follows the number of media.
+ * Nothing is written.
+ *
+ * Invariant: a record that is seen with an outdated tally counts as it is, not as its tally has it.
+ * Whoever needs all of them to count shows it the inodes that the keeper has yet to look at.
+ */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, Volume } from "../../../fs/live/volume.ts";
+import { survivable } from "../../base/errors.ts";
+import { Copies } from "./copies.ts";
+import type { Archive } from "../state/home.ts";
+import { describePresent } from "../state/inodes.ts";
+import { type PackRecord, recordOf } from "../state/pack_records.ts";
+import { BY_KIND, FOREVER } from "../state/queues.ts";
+import { folderOf, RecordFolders, talliedFolders } from "../state/record_folders.ts";
+import * as tally from "../state/tally.ts";
+
+/** A group of copies, with the earliest and the latest time at which one was stored or verified. */
+export interface GroupSum extends tally.Group {
+  readonly number: bigint;
+  packs: number;
+  bytes: number;
+  oldest: number;
+  newest: number;
+}
+
+export interface Medium {
+  readonly target: string;
+  /** Null: the target has no cartridges, or this host cannot tell. */
+  readonly barcode: string | null;
+  readonly groups: GroupSum[];
+}
+
+export const sumOf = (groups: readonly GroupSum[], field: "packs" | "bytes"): number =>
+  groups.reduce((sum, group) => sum + group[field], 0);
+
+/** Records that differ in nothing that says whether a pack has its copies. */
+export interface Kind {
+  readonly sample: PackRecord;
+  readonly packs: () => Iterable<string> | AsyncIterable<string>;
+}
+
+/** Describes ever more at a time: most callers want only the first. What is gone is left out. */
+export async function* describedInTurn(volume: Volume, batches: AsyncIterable<number[]>) {
+  let count = 1;
+  for await (const inos of batches) {
+    for (let at = 0; at < inos.length; at += count, count = Math.min(4 * count, inos.length)) {
+      yield* await describePresent(volume, inos.slice(at, at + count));
+    }
+  }
+}
+
+/** Works out what the tallies of records should be. Make one for each batch of work. */
+export class Tallier {
+  /** `folders`: the inodes of the folders of records, by name. */
+  private constructor(readonly copies: Copies, readonly folders: ReadonlyMap<string, number>) {}
+
+  static async of(archive: Archive): Promise<Tallier> {
+    return new Tallier(await Copies.of(archive), await new RecordFolders(archive).list());
+  }
+
+  /** `record` is null for an inode that is none, or is not where its pack's record is looked for. */
+  async judge(info: InodeInfo) {
+    const found = recordOf(info);
+    const isInPlace = found !== null &&
+      info.links.some(({ parent, name }) =>
+        name === found.id && parent === this.folders.get(folderOf(name))
+      );
+    const record = isInPlace ? found : null, groups: tally.Group[] = [];
+    for (const [targetId, { key, state }] of record?.copies ?? []) {
+      groups.push({ targetId, state, barcode: await this.#barcodeOf(info, targetId, key) });
+    }
+    const wanted = record === null ? new Map() : tally.tallyOf(record, groups);
+    return { record, groups, change: tally.tallying(info, wanted) };
+  }
+
+  /** A host without the target's tapes keeps what the host that has them has noted. */
+  async #barcodeOf(info: InodeInfo, targetId: string, key: string): Promise<string | null> {
+    const media = this.mediaOf(targetId);
+    if (media) return await media.mediumOf(key).catch((e) => void survivable(e)) ?? null;
+    return tally.talliedGroups(info).find((group) => group.targetId === targetId)?.barcode ?? null;
+  }
+
+  mediaOf(targetId: string) {
+    const [name] = this.copies.ids.entries().find(([, id]) => id === targetId) ?? [""];
+    return this.copies.archive.targets.get(name)?.media;
+  }
+}
+
+/** One reading of the tallies. Ask it for the media and the kinds once. */
+export class Tallies {
+  /** The inodes that were seen with an outdated tally. */
+  readonly outdated = new Set<number>();
+  /** The folders whose sums count one of those that is no record any more. */
+  readonly lackingFolders = new Set<string>();
+  /** What those records are, and what the totals have of them instead. */
+  readonly #sums = new Map<bigint, GroupSum>();
+  readonly #excess: { number: bigint; bytes: number }[] = [];
+  readonly #kinds = new Map<number, { sample: PackRecord; ids: string[] }>();
+  #usesTotals = true;
+
+  /** `isWanted`: which kinds of records `kinds` gives. */
+  constructor(
+    readonly tallier: Tallier,
+    private readonly isWanted: (sample: PackRecord) => boolean = () => false,
+  ) {}
+
+  /** Goes by all records, for when the tallies cannot be relied on. */
+  async readAllRecords(): Promise<void> {
+    this.#usesTotals = false;
+    for (const found of [this.#sums, this.#kinds]) found.clear();
+    const { tallier } = this;
+    for (const folder of tallier.folders.values()) {
+      for await (const infos of tallier.copies.records.inodesIn(folder)) {
+        for (const info of infos) {
+          if (info instanceof FsError) throw info;
+          const { record, groups } = await tallier.judge(info);
+          if (record !== null) this.#count(record, groups);
+        }
+      }
+    }
+  }
+
+  /** Takes any inode. Returns its record, if it is one and its tally is current. */
+  async see(info: InodeInfo): Promise<PackRecord | null> {
+    if (this.outdated.has(info.ino)) return null;
+    const { record, groups, change } = await this.tallier.judge(info);
+    if (change === null) return record;
+    this.outdated.add(info.ino);
+    this.#excess.push(...tally.talliedGroups(info));
+    if (record !== null) this.#count(record, groups);
+    else for (const folder of talliedFolders(info)) this.lackingFolders.add(folder);
+    return null;
+  }
+
+  #count(record: PackRecord, groups: readonly tally.Group[]): void {
+    for (const group of groups) {
+      const sum = this.#sumOf(group, record);
+      sum.packs++;
+      sum.bytes += record.size;
+    }
+    if (!this.isWanted(record)) return;
+    this.#kinds.getOrInsert(tally.kindOf(record), { sample: record, ids: [] }).ids.push(record.id);
+  }
+
+  /** Returns the group's sum, whose times then include that of the record's copy. */
+  #sumOf({ targetId, state, barcode }: tally.Group, record: PackRecord): GroupSum {
+    const group = { targetId, state, barcode }, number = tally.groupNumber(group);
+    const { at } = record.copies.get(targetId)!;
+    const empty = { ...group, number, packs: 0, bytes: 0, oldest: at, newest: at };
+    const sum = this.#sums.getOrInsert(number, empty);
+    sum.oldest = Math.min(sum.oldest, at);
+    sum.newest = Math.max(sum.newest, at);
+    return sum;
+  }
+
+  /**
+   * Sees the group's records up to the first whose tally is current. `tape drain` moves packs without
+   * changing their records, and they are found so.
+   */
+  async #seeFirst(number: bigint, batches: AsyncIterable<number[]>): Promise<void> {
+    for await (const info of describedInTurn(this.tallier.copies.archive.volume, batches)) {
+      const record = await this.see(info);
+      const group = tally.talliedGroups(info).find((group) => group.number === number);
+      if (record === null || group === undefined) continue;
+      this.#sumOf(group, record);
+      // Among copies whose cartridge was not known, any may have one by now.
+      if (group.barcode !== null || !this.tallier.mediaOf(group.targetId)) return;
+    }
+  }
+
+  /** Of the configured targets, in their order and then by barcode. */
+  async media(): Promise<Medium[]> {
+    const { copies } = this.tallier, { volume, targets } = copies.archive;
+    const totals = this.#usesTotals ? await Array.fromAsync(tally.groupTotals(volume)) : [];
+    for (const { number } of totals) {
+      await this.#seeFirst(number, tally.oldestFirst(volume, number));
+      await this.#seeFirst(number, tally.newestFirst(volume, number));
+    }
+    const excesses = Map.groupBy(this.#excess, ({ number }) => number);
+    for (const { number, packs, bytes } of totals) {
+      const sum = this.#sums.get(number), excess = excesses.get(number) ?? [];
+      if (sum === undefined) continue;
+      sum.packs += Math.max(0, packs - excess.length);
+      sum.bytes += Math.max(0, excess.reduce((left, one) => left - one.bytes, bytes));
+    }
+    return [...targets].flatMap(([target, { media }]) => {
+      const own = this.#sums.values().filter(({ targetId }) => targetId === copies.ids.get(target));
+      return [...Map.groupBy(own, ({ barcode }) => media ? barcode : null)]
+        .map(([barcode, groups]) => ({ target, barcode, groups }))
+        .sort((a, b) => `${a.barcode}`.localeCompare(`${b.barcode}`));
+    });
+  }
+
+  /** A pack can come in two of them. */
+  async kinds(): Promise<Kind[]> {
+    const { volume } = this.tallier.copies.archive, kinds: Kind[] = [];
+    for (let from = 0; this.#usesTotals;) {
+      const [first] = await BY_KIND.head(volume, FOREVER, { seq: from, ino: 0 });
+      if (first === undefined) break;
+      const kind = await this.#kindAt(BigInt(first.seq));
+      if (kind !== null) kinds.push(kind);
+      from = first.seq + 1;
+    }
+    for (const { sample, ids } of this.#kinds.values()) kinds.push({ sample, packs: () => ids });
+    return kinds;
+  }
+
+  /** Returns null for a kind that is not wanted, or has no records any more. */
+  async #kindAt(place: bigint): Promise<Kind | null> {
+    const { volume } = this.tallier.copies.archive, { isWanted } = this;
+    const members = () => describedInTurn(volume, BY_KIND.inodes(volume, place, place));
+    async function* packs() {
+      for await (const info of members()) {
+        const record = recordOf(info);
+        if (record !== null && isWanted(record)) yield record.id;
+      }
+    }
+    for await (const info of members()) {
+      const sample = await this.see(info);
+      if (sample === null || BigInt(tally.kindOf(sample)) !== place) continue;
+      return isWanted(sample) ? { sample, packs } : null;
+    }
+    return null;
+  }
+}

@@ -1,0 +1,43 @@
+/** Files whose copying failed: they wait in a queue of their own, so that they hold up no other. */
+
+import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
+import { PREFIX } from "../state/home.ts";
+import { millisecondsOf } from "../state/inodes.ts";
+import { IMPORTED, TO_COPY } from "../state/queues.ts";
+import { newestStamp } from "../state/stamp.ts";
+
+const FAILURE = `${PREFIX}failure`;
+export const LEAST_PAUSE_MS = 60_000;
+export const MAX_PAUSE_MS = 6 * 3_600_000;
+
+export interface Failure {
+  readonly since: number;
+  readonly reason: string;
+}
+
+export const failureOf = ({ xattrs }: InodeInfo): Failure | null =>
+  JSON.parse(xattrs.get(FAILURE) ?? "null");
+
+/** Of a file that needs a copy. Not ctime where it never had one: it may be one that never rests. */
+export const uncopiedSince = (info: InodeInfo): number =>
+  Math.min(
+    failureOf(info)?.since ?? Infinity,
+    millisecondsOf(newestStamp(info.xattrs) ? info.ctime : info.crtime),
+  );
+
+/** Those of a file's attributes that go when it needs no further try. */
+export const retryNames = (names: readonly string[]): string[] =>
+  names.filter((name) => name === FAILURE || TO_COPY.isEntry(name) || IMPORTED.isEntry(name));
+
+/** The pause is as long as the file has been failing. */
+export function tryingAgain(info: InodeInfo, reason: string, now: number): InodeChange {
+  const since = failureOf(info)?.since ?? now;
+  const entry = TO_COPY.entry(now + Math.min(Math.max(now - since, LEAST_PAUSE_MS), MAX_PAUSE_MS));
+  return {
+    ino: info.ino,
+    set: [entry, [FAILURE, JSON.stringify({ since, reason })]],
+    remove: [...TO_COPY.entriesOf(info), ...IMPORTED.entriesOf(info)].filter((name) =>
+      name !== entry[0]
+    ),
+  };
+}

@@ -1,0 +1,111 @@
+/** Finds the files whose stamps name a pack, and moves their stamps and tags to another edition. */
+
+import type { InodeInfo, Volume } from "../../../fs/live/volume.ts";
+import { NotUnderstoodError } from "../../base/errors.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
+import { contentsOf, movedTo } from "../pack/editions.ts";
+import type { Piece } from "../pack/manifest.ts";
+import type { Archive } from "../state/home.ts";
+import { changeAll, describePresent, describeReadable } from "../state/inodes.ts";
+import { TO_COPY } from "../state/queues.ts";
+import {
+  newestStamp,
+  packTag,
+  restamping,
+  stampedPieces,
+  stampForStaging,
+  stamping,
+  type StampPiece,
+  unknownPiece,
+} from "../state/stamp.ts";
+import type { InventoryPack, PackInventory } from "./inventory.ts";
+import { type Subject, survey } from "./survey.ts";
+
+const BATCH = 1024;
+
+export interface Stamped {
+  readonly ino: number;
+  /** Of all its stamps, in any pack. */
+  readonly pieces: readonly StampPiece[];
+}
+
+/** The files that have a piece of some stamp in the pack. Throws if one cannot be looked at. */
+export async function* filesIn(volume: Volume, pack: string): AsyncIterable<Stamped[]> {
+  for await (const inos of volume.search(packTag(pack))) {
+    const files = (await describePresent(volume, inos)).flatMap(({ ino, xattrs }) => {
+      const pieces = knownPieces(ino, xattrs);
+      return pieces.some(({ piece }) => piece.pack === pack) ? [{ ino, pieces }] : [];
+    });
+    if (files.length > 0) yield files;
+  }
+}
+
+/** The files whose present contents are in the pack. */
+export async function* dependentsOf(archive: Archive, id: string): AsyncIterable<Subject[]> {
+  for await (const inos of archive.volume.search(packTag(id))) {
+    const { files } = await survey(archive, inos.map((ino) => ({ ino })));
+    yield files.filter(({ info }) => stampForStaging(info)?.pieces.some((p) => p.pack === id));
+  }
+}
+
+/** Has the files of a pack without a whole copy put into new packs. */
+export async function queueFilesOf(archive: Archive, id: string): Promise<void> {
+  for await (const files of dependentsOf(archive, id)) {
+    await changeAll(
+      archive.volume,
+      files.map(({ info }) => ({ ino: info.ino, set: [TO_COPY.entry(0)] })),
+    );
+  }
+}
+
+/** The pieces of all stamps of an inode. Throws if one cannot be understood: it may name any pack. */
+export function knownPieces(ino: number, xattrs: InodeInfo["xattrs"], where = ""): StampPiece[] {
+  const name = unknownPiece(xattrs);
+  if (name === undefined) return stampedPieces(xattrs);
+  const what = `inode ${ino} has a stamp${where} that cannot be understood (${name})`;
+  throw new NotUnderstoodError(`${what}: it needs a newer scoutfs, or is damaged`);
+}
+
+/** Stamps the files of the packs `ids` with `to`, as far as it has their contents, or `only` those. */
+export async function restamp(
+  inventory: PackInventory,
+  ids: readonly string[],
+  to: InventoryPack,
+  only?: ReadonlySet<string>,
+) {
+  const { volume, signal } = inventory.agent, places = await inventory.copies.editions.piecesOf(to);
+  for (const id of ids) {
+    for await (const files of filesIn(volume, id)) {
+      signal.throwIfAborted();
+      const moved = (piece: Piece) => {
+        const member = places.get(contentsOf(piece));
+        return member && only?.has(contentsOf(piece)) !== false
+          ? movedTo(piece, member)
+          : undefined;
+      };
+      await changeAll(
+        volume,
+        files.map(({ ino, pieces }) => ({ ino, ...restamping(pieces, id, moved) })),
+      );
+    }
+  }
+}
+
+/**
+ * Gives files the tags of their stamps. A process that stands still between a tag and its piece can
+ * find the tag removed by another, and no search would find that file when its pack is repacked.
+ */
+export async function retag(volume: Volume, inos: Iterable<number>): Promise<void> {
+  for (const batch of batchesOf(inos, BATCH)) {
+    const changes = (await describeReadable(volume, batch)).flatMap((info) => {
+      const stamp = newestStamp(info.xattrs);
+      if (stamp === null) return [];
+      const tags = new Set(stamp.pieces.map(({ pack }) => packTag(pack))).difference(info.xattrs);
+      const set = stamping(stamp, []).set.filter(([name]) => tags.has(name));
+      return set.length === 0 ? [] : [{ ino: info.ino, set }];
+    });
+    if (changes.length === 0) continue;
+    await changeAll(volume, changes);
+    await volume.sync();
+  }
+}

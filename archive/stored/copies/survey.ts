@@ -1,0 +1,176 @@
+/** From inode numbers to what the agent decides by: fields, paths, rule and stamp, a batch at a time. */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, Link, Volume } from "../../../fs/live/volume.ts";
+import { judge, type Verdict } from "../../base/policy/policy.ts";
+import { type Archive, isInHome } from "../state/home.ts";
+import { isDirectory, isFile, isUnlinked } from "../state/inodes.ts";
+import { NO_COPIES, samFlagsOf } from "../state/sam_flags.ts";
+import { type Stamp, trustedStamp } from "../state/stamp.ts";
+import { Copies } from "./copies.ts";
+import { FOREVER, START } from "../state/queues.ts";
+
+const BATCH = 1024;
+/** Files that `status` counts of each kind, and those that it names. */
+export const MAX_COUNTED = 100_000;
+export const MAX_NAMED = 100;
+
+/** A regular file. */
+export interface Subject {
+  readonly info: InodeInfo;
+  /** From the root. None for a file that has no name, or is the archive's own. */
+  readonly paths: readonly string[];
+  /** Null while a directory above it cannot be traced to the root: it was just moved. */
+  readonly verdict: Verdict | null;
+  readonly stamp: Stamp | null;
+}
+
+export interface Survey {
+  readonly files: Subject[];
+  /** The directories that their paths were read from. */
+  readonly above: InodeInfo[];
+  readonly unreadable: { ino: number; error: FsError }[];
+}
+
+/** What became of a file. `later`: it will work without anybody's help, or once a target is back. */
+export interface Outcome {
+  readonly ino: number;
+  readonly path: string;
+  readonly bytes: number;
+  readonly result: "done" | "already" | "excluded" | "later" | "failed";
+  readonly reason: string | null;
+  /** Of `later`: nothing is wrong, a cold pack was asked for. */
+  readonly isThawing?: boolean;
+}
+
+export type Tell = (outcome: Outcome) => void;
+
+export const nameOf = ({ paths, info }: Subject): string => paths[0] ?? `inode ${info.ino}`;
+
+/** A restore builds its files in the archive's own directory, and stamps them there. */
+export const isOfArchive = (file: Subject): boolean => file.paths.length === 0 && !!file.verdict;
+
+export function outcome(file: Subject, result: Outcome["result"], reason?: string): Outcome {
+  const { ino, size } = file.info;
+  return { ino, path: nameOf(file), bytes: size, result, reason: reason ?? null };
+}
+
+export const unreadableOutcome = ({ ino, error }: Survey["unreadable"][number]): Outcome => (
+  { ino, path: `inode ${ino}`, bytes: 0, result: "failed", reason: error.message }
+);
+
+/** The names of all directories above the files, one call for each level. */
+async function ancestorsOf(volume: Volume, files: readonly InodeInfo[], maxDepth: number) {
+  const names = new Map<number, Link | undefined>([[ROOT_INO, undefined]]), above: InodeInfo[] = [];
+  for (let links = files.flatMap((file) => file.links), depth = 0;; depth++) {
+    const dirs = [...new Set(links.map((link) => link.parent))].filter((ino) => !names.has(ino));
+    if (dirs.length === 0 || depth === maxDepth) return { names, above };
+    links = (await volume.describe(dirs)).flatMap((dir, i) => {
+      const own = dir instanceof FsError ? [] : dir.links;
+      if (!(dir instanceof FsError)) above.push(dir);
+      names.set(dirs[i], own[0]);
+      return own;
+    });
+  }
+}
+
+/** Null where the way up breaks off or goes in a circle: the names were read at different times. */
+function pathOf(first: Link, names: ReadonlyMap<number, Link | undefined>): string | null {
+  let path = first.name, parent = first.parent;
+  for (let depth = 0; parent !== ROOT_INO; depth++) {
+    const link = names.get(parent);
+    if (link === undefined || depth > names.size) return null;
+    path = `${link.name}/${path}`;
+    parent = link.parent;
+  }
+  return path;
+}
+
+/**
+ * No rule matches a file without a name. If it has offline data, its readers depend on its packs anyway
+ * and may need the room of what was staged for them: so it asks for the copies that those packs should
+ * have. One that is wholly online stays so, since its rule or a pin may have kept it.
+ */
+async function judgeUnlinked(archive: Archive, file: Subject): Promise<Subject> {
+  const { info, stamp } = file;
+  if (stamp === null || info.offlineBlocks === 0) return file;
+  const copies = await Copies.of(archive), packs = await copies.packsOf(stamp);
+  const names = [...new Set(archive.policy.rules.flatMap((rule) => rule.copies))]
+    .filter((name) => packs.every((record) => copies.namesOf(record).includes(name)));
+  return { ...file, verdict: { rules: [], copies: names, release: true } };
+}
+
+export async function subjectsOf(
+  archive: Archive,
+  infos: readonly InodeInfo[],
+  maxDepth = Infinity,
+): Promise<Pick<Survey, "files" | "above">> {
+  const files = infos.filter(isFile),
+    { names, above } = await ancestorsOf(archive.volume, files, maxDepth);
+  const subjects = files.map((info): Subject => {
+    const all = info.links.map((link) => pathOf(link, names));
+    const paths = all.filter((path): path is string => path !== null && !isInHome(path));
+    const isExempt = archive.policy.samFlags && (samFlagsOf(info) & NO_COPIES) !== 0n;
+    const verdict = all.includes(null) ? null : judge(archive.policy, info, isExempt ? [] : paths);
+    return { info, paths, verdict, stamp: trustedStamp(info) };
+  });
+  for (const [i, file] of subjects.entries()) {
+    if (isUnlinked(file.info)) subjects[i] = await judgeUnlinked(archive, file);
+  }
+  return { files: subjects, above };
+}
+
+async function sorted(archive: Archive, inos: readonly number[], maxDepth?: number) {
+  const infos: InodeInfo[] = [], unreadable: Survey["unreadable"] = [];
+  archive.signal.throwIfAborted();
+  (await archive.volume.describe(inos)).forEach((found, i) => {
+    if (!(found instanceof FsError)) infos.push(found);
+    else if (found.errno !== ENOENT) unreadable.push({ ino: inos[i], error: found });
+  });
+  const dirs = infos.filter(isDirectory);
+  return { ...await subjectsOf(archive, infos, maxDepth), unreadable, dirs };
+}
+
+/**
+ * In the order given, each once; what is gone or no regular file is left out. A file below more than
+ * `maxDepth` directories gets neither path nor verdict.
+ */
+export const survey = (
+  archive: Archive,
+  entries: readonly { ino: number }[],
+  maxDepth?: number,
+): Promise<Survey> => sorted(archive, [...new Set(entries.map((entry) => entry.ino))], maxDepth);
+
+/** All files of the volume. */
+export async function* surveyAll(archive: Archive): AsyncIterable<Survey> {
+  for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
+    yield await survey(archive, entries);
+  }
+}
+
+/** The given inodes and all below them. */
+export async function* surveyTrees(archive: Archive, roots: readonly number[]) {
+  const dirs: number[] = [], inos = [...roots];
+  const next = async () => {
+    const found = await sorted(archive, [...new Set(inos.splice(0, BATCH))]);
+    for (const { ino } of found.dirs) if (ino !== archive.home.ino) dirs.push(ino);
+    return found;
+  };
+  while (inos.length + dirs.length > 0) {
+    if (dirs.length === 0) yield await next();
+    for await (const entries of listing(archive.volume, dirs.pop())) {
+      inos.push(...entries.map((entry) => entry.ino));
+      if (inos.length >= BATCH) yield await next();
+    }
+  }
+}
+
+async function* listing(volume: Volume, dir: number | undefined) {
+  try {
+    if (dir !== undefined) yield* volume.list(dir);
+  } catch (e) {
+    if (!(e instanceof FsError && e.errno === ENOENT)) throw e;
+  }
+}

@@ -1,0 +1,236 @@
+/**
+ * Applies points to an index, in their order, with one transaction for each segment.
+ *
+ * Invariants:
+ * - A kept index never gets a point of which anything is missing: `onDamage` throws for it.
+ * - Each step can be repeated, or stores in the index's state that it is done.
+ */
+
+import type { FsError } from "../../../fs/io/errors.ts";
+import { DamageError } from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
+import {
+  deletedSegments,
+  parseRecords,
+  readDeleted,
+  readInodes,
+  readRecords,
+  type RecordSegment,
+} from "../catalog/reader.ts";
+import type { CatalogIndex, IndexedPoint } from "./catalog_index.ts";
+import type { Edition, FoundPoint } from "./heads.ts";
+import { InodeChanges, type Place } from "./inodes.ts";
+import { PackChanges } from "./packs.ts";
+
+export interface Applying {
+  /** Called for a point that no target has whole. If it returns, the rest of the point is used. */
+  readonly onDamage: (e: FsError) => void;
+  /** Called before each segment and point; it may throw to end the work. */
+  readonly onStep: () => Promise<void>;
+  /** Whether what can be read of a damaged edition is applied. */
+  readonly usesRemains: boolean;
+}
+
+const BATCH = 4096;
+const SEGMENTS_AHEAD = 4;
+
+type Records = RecordSegment | FsError;
+
+/** Reads the segments of the points' first editions ahead of their use. */
+class SegmentsAhead implements AsyncDisposable {
+  readonly #coming: Iterator<[Edition, number]>;
+  readonly #window: { edition: Edition; nr: number; records: Promise<Records> }[] = [];
+
+  /** `skipped`: so many segments of the first point are not needed. */
+  constructor(points: readonly FoundPoint[], skipped: number) {
+    this.#coming = points.values().flatMap(({ head, editions: [edition] }, i) =>
+      head.records.keys().drop(i === 0 ? skipped : 0).map((nr): [Edition, number] => [edition, nr])
+    );
+  }
+
+  read(edition: Edition, nr: number): Promise<Records> {
+    const read = ({ copies }: Edition, nr: number) => readRecords(copies, nr).catch(unreadable);
+    while (this.#window.length < SEGMENTS_AHEAD) {
+      const next = this.#coming.next();
+      if (next.done) break;
+      const [edition, nr] = next.value, records = read(edition, nr);
+      records.catch(() => {}); // Thrown when its turn comes.
+      this.#window.push({ edition, nr, records });
+    }
+    const [first] = this.#window;
+    const isNext = first?.edition === edition && first.nr === nr;
+    return isNext ? this.#window.shift()!.records : read(edition, nr);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled(this.#window.map(({ records }) => records));
+  }
+}
+
+/** Whether some target has the point as a base that was written from the volume. */
+export const isWrittenBase = ({ editions }: FoundPoint): boolean =>
+  editions.some(({ copies }) => copies.some(({ head }) => head.previous === null && !head.merged));
+
+export const holdersOf = ({ editions }: FoundPoint): string[] => [
+  ...new Set(editions.flatMap(({ copies }) => copies.map(({ target }) => target.name))),
+];
+
+/** Adds `pending` to the index, and to `points`, which are those that it has. */
+export async function applyPoints(
+  index: CatalogIndex,
+  points: IndexedPoint[],
+  pending: readonly FoundPoint[],
+  applying: Applying,
+): Promise<void> {
+  const { begun } = index.state, damages = new Map(points.map(({ id, damage }) => [id, damage]));
+  const skipped = begun?.digest === pending[0]?.editions[0].digest ? begun?.segments ?? 0 : 0;
+  await using segments = new SegmentsAhead(pending, skipped);
+  for (const found of pending) {
+    const point = await new PointApplier(index, found, points.at(-1), applying, segments)
+      .run(damages);
+    points.push(point);
+    damages.set(point.id, point.damage);
+  }
+}
+
+class PointApplier {
+  readonly #place: Place;
+
+  constructor(
+    private readonly index: CatalogIndex,
+    private readonly found: FoundPoint,
+    private readonly before: IndexedPoint | undefined,
+    private readonly applying: Applying,
+    private readonly segments: SegmentsAhead,
+  ) {
+    const eraNr = before === undefined ? 0 : before.eraNr + Number(before.era !== found.head.era);
+    this.#place = { eraNr, nr: (before?.nr ?? 0) + 1 };
+  }
+
+  /** `damages`: by id, of the earlier points. */
+  async run(damages: ReadonlyMap<string, string | null>): Promise<IndexedPoint> {
+    let damage: FsError | null = null;
+    await this.applying.onStep();
+    for (const edition of this.found.editions) {
+      // Any of the points that its copies add to will do.
+      const links = edition.copies.map(({ head: { previous } }) => {
+        if (previous === null) return null;
+        const known = damages.get(previous.id);
+        return known === undefined ? `restore point ${previous.id} is lost` : known;
+      });
+      damage = links.includes(null) ? null : new DamageError(links[0]!);
+      if (damage === null || this.applying.usesRemains) {
+        damage = await this.#apply(edition) ?? damage;
+      }
+      if (damage === null) break;
+    }
+    if (damage !== null) this.applying.onDamage(damage);
+    this.#settlePacks();
+    return this.#finish(damage);
+  }
+
+  /** Returns why something of it could not be read. */
+  async #apply(edition: Edition): Promise<FsError | null> {
+    const { index, applying } = this, { digest, copies } = edition, [{ head }] = copies;
+    const { begun } = index.state;
+    let damage: FsError | null = null;
+    for (let nr = begun?.digest === digest ? begun.segments : 0; nr < head.records.length; nr++) {
+      await applying.onStep();
+      const segment = await this.segments.read(edition, nr);
+      const read = segment instanceof Error ? segment : parseRecords(segment);
+      const failure = read instanceof Error ? read : read.damage;
+      if (failure !== null && !applying.usesRemains) return failure;
+      damage = failure ?? damage;
+      if (read instanceof Error) continue;
+      this.#change({ id: head.id, digest, segments: nr + 1 }, read.lines, (line, inodes, packs) => {
+        const before = inodes.add(line.value.record, index.state.lines + line.nr);
+        if (before !== "same") packs.replace(before, line.value.record);
+      });
+    }
+    return await this.#applyDeletions(edition).then(() => damage, unreadable);
+  }
+
+  async #applyDeletions({ copies }: Edition): Promise<void> {
+    const { index } = this, [{ head }] = copies;
+    let ended: Iterable<number> = [], unrecorded: Iterable<number> = [];
+    if (head.census) {
+      const counted = await readInodes(copies), alive = index.inodes.aliveIn(this.#place.eraNr);
+      [ended, unrecorded] = [alive.without(counted), counted.without(alive)];
+    } else if (deletedSegments(head) > 0) ended = await readDeleted(copies);
+    const begun = index.state.begun ?? { id: head.id, digest: "", segments: 0 };
+    for (const batch of batchesOf(ended, BATCH)) {
+      await this.applying.onStep();
+      this.#change(begun, batch, ({ value: ino }, inodes, packs) => {
+        const before = inodes.end(ino);
+        if (before !== null) packs.replace(before, null);
+      });
+    }
+    for (const batch of batchesOf(unrecorded, BATCH)) {
+      this.#change(begun, batch, ({ value: ino }, inodes) => inodes.addWithoutRecord(ino));
+    }
+  }
+
+  #change<T>(
+    begun: CatalogIndex["state"]["begun"],
+    items: readonly T[],
+    apply: (item: { value: T; nr: number }, inodes: InodeChanges, packs: PackChanges) => void,
+  ): void {
+    const { index, before } = this;
+    const lastPointAt = before?.eraNr === this.#place.eraNr ? before.time : undefined;
+    index.change(() => {
+      const inodes = new InodeChanges(index.inodes, this.#place);
+      const packs = new PackChanges(index.packs, this.#place, lastPointAt);
+      items.forEach((value, nr) => apply({ value, nr }, inodes, packs));
+      inodes.save();
+      packs.save();
+      return { begun, lines: index.state.lines + items.length, isComplete: false };
+    });
+  }
+
+  /**
+   * A new pack has no loose entries if stamps name as many pieces as it holds. Some of the stamps can
+   * come one point after its record.
+   */
+  #settlePacks(): void {
+    const { index } = this, { nr } = this.#place;
+    const { firstNr } = index.state, hasExpired = firstNr > 1 && nr - 1 === firstNr;
+    for (const since of nr === 1 || hasExpired ? [nr] : [nr - 1, nr]) {
+      const named = index.packs.recordedIn(since).filter((pack) =>
+        pack.pieces === pack.facts?.pieces && (pack.unread > 0 || pack.hasLooseEntries)
+      );
+      for (const batch of batchesOf(named, BATCH)) {
+        index.change(() => {
+          for (const pack of batch) {
+            if (pack.hasLooseEntries) index.entries.removePack(pack.id);
+            index.packs.put({ ...pack, gaps: undefined, unread: 0, hasLooseEntries: false });
+          }
+        });
+      }
+    }
+  }
+
+  #finish(damage: FsError | null): IndexedPoint {
+    const { found, before } = this, { id, era, seq, serial, time, partial, volume } = found.head;
+    const isNext = found.editions[0].copies.every(({ head }) => head.previous?.id === before?.id);
+    const isFork = before?.era === era && found.editions.flatMap(({ copies }) => copies)
+      .every(({ head: { previous } }) => previous !== null && previous.id !== before.id);
+    const point = {
+      ...{ id, era, seq, serial, time, partial, volume, ...this.#place },
+      census: found.head.census,
+      tellsDeletions: found.head.deleted !== undefined,
+      isNext,
+      isFork,
+      isBase: isWrittenBase(found),
+      holders: holdersOf(found),
+      targetIds: found.head.targets.map(([, id]) => id),
+      damage: damage?.message ?? null,
+    };
+    this.index.change(() => {
+      this.index.putPoint(point);
+      const last = { ...this.#place, id, era, seq, targets: found.head.targets };
+      return { last, begun: null, lines: 0, isComplete: false };
+    });
+    return point;
+  }
+}

@@ -1,0 +1,150 @@
+/**
+ * Finds the points of all targets, for an update of the index. Where a target has only gained numbered
+ * heads since its `Mark`, four requests and those heads are all that is read.
+ */
+
+import { bytesOfText } from "../../../format/text.ts";
+import type { FsError } from "../../../fs/io/errors.ts";
+import { TargetError } from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { inFlight } from "../../base/in_flight.ts";
+import type { Target } from "../../base/target.ts";
+import { LABELS, type PointHead, POINTS } from "../catalog/documents.ts";
+import { type Gap, gapKey, gapsIn } from "../catalog/gaps.ts";
+import type { PointCopy } from "../catalog/reader.ts";
+import { BASES, comparePoints, MOVED_POINTS, readShelf } from "../catalog/shelf.ts";
+import { sha256Of } from "../pack/manifest.ts";
+import type { Source, Sources } from "../state/sources.ts";
+import type { Mark } from "./catalog_index.ts";
+
+/** The copies of a point whose segments have the same contents, under keys of their own. */
+export interface Edition {
+  readonly digest: string;
+  readonly copies: PointCopy[];
+}
+
+export interface FoundPoint {
+  readonly head: PointHead;
+  /** One target can have the point as it was written, and another as a merged base, which comes last. */
+  readonly editions: readonly Edition[];
+}
+
+export interface Heads {
+  /** In their order. */
+  readonly points: readonly FoundPoint[];
+  readonly marks: Record<string, Mark>;
+  /** Null if only the heads behind the marks were read. */
+  readonly whole: WholeHeads | null;
+}
+
+export interface WholeHeads {
+  readonly gaps: Gap[];
+  /** The merged bases, each of which has replaced all before it on its target. */
+  readonly bases: PointHead[];
+  /** Of heads and targets that cannot be read. */
+  readonly failures: FsError[];
+  /** Why a point that is newer than all that were found may be missing. */
+  readonly lostEnd: string | null;
+}
+
+const HEADS_IN_FLIGHT = 8;
+
+const digestOf = (texts: readonly string[]): string => sha256Of(bytesOfText(texts.join()));
+
+function grouped(copies: readonly PointCopy[]): FoundPoint[] {
+  const sumsOf = ({ head: { records, inodes } }: PointCopy) =>
+    digestOf([`${records.length}`, ...[...records, ...inodes].map(({ sha256 }) => sha256)]);
+  const isMerged = ({ copies }: Edition) => Number(copies[0].head.merged !== undefined);
+  return [...Map.groupBy(copies, ({ head }) => head.id).values()].map((same) => {
+    const editions = [...Map.groupBy(same, sumsOf)].map(([digest, copies]) => ({ digest, copies }))
+      .sort((a, b) => isMerged(a) - isMerged(b));
+    return { head: editions[0].copies[0].head, editions };
+  }).sort((a, b) => comparePoints(a.head, b.head));
+}
+
+/** The keys in the folder of points behind the number `after`, and the `others` of a mark. */
+async function listBehind(target: Target, after: number) {
+  const list = (folder: string, first?: string) => Array.fromAsync(target.list(folder, first));
+  const keys = await list(POINTS.folder, after === 0 ? "" : POINTS.key(after));
+  const others = [...gapsIn(keys).map(gapKey), ...await list(MOVED_POINTS), ...await list(BASES)];
+  return { keys, others: digestOf(others) };
+}
+
+/** Null if anything else has happened than that points were added. */
+async function readAdded({ target, archive }: Source, mark: Mark) {
+  const { keys, others } = await listBehind(target, mark.lastNr), numbers = POINTS.numbersIn(keys);
+  if (others !== mark.others || keys.some((key) => key.endsWith(".void"))) return null;
+  if (mark.lastNr > 0 && (await POINTS.find(target, mark.lastNr))?.id !== mark.lastId) return null;
+  const found = new Map<number, PointHead | null>();
+  await inFlight(HEADS_IN_FLIGHT, numbers, async (nr) => {
+    found.set(nr, await POINTS.find(target, nr));
+  });
+  const copies: PointCopy[] = [];
+  let { lastNr, lastId } = mark;
+  for (const nr of numbers) {
+    const head = found.get(nr);
+    if (head?.archive !== archive || (head.previous?.id ?? lastId) !== lastId) return null;
+    copies.push({ target, head });
+    [lastNr, lastId] = [nr, head.id];
+  }
+  return { copies, mark: { lastNr, lastId, others } };
+}
+
+async function readAllAdded({ usable }: Sources, known: Heads["marks"]): Promise<Heads | null> {
+  const copies: PointCopy[][] = [], marks = { ...known };
+  for (const source of usable) {
+    const { name } = source.target;
+    const added = Object.hasOwn(known, name) ? await readAdded(source, known[name]) : null;
+    if (added === null) return null;
+    copies.push(added.copies);
+    marks[name] = added.mark;
+  }
+  return { points: grouped(copies.flat()), marks, whole: null };
+}
+
+async function readTarget({ target, archive, labelling }: Source) {
+  // First, so that the mark does not cover what changes while the heads are read.
+  const { others } = await listBehind(target, 0);
+  const shelf = await readShelf(target, archive), { lastNr } = shelf;
+  if ((await LABELS.numbers(target)).length === 0 && labelling.nr > 0) {
+    throw new TargetError(target.name, "unavailable", "it was unmounted while it was read");
+  }
+  const last = [...shelf.live, ...shelf.superseded].find(({ nr }) => nr === lastNr);
+  const lastId = last !== undefined && "head" in last ? last.head.id : null;
+  return { shelf, mark: { lastNr, lastId, others } };
+}
+
+async function readAll({ usable }: Sources): Promise<Heads> {
+  const copies: PointCopy[][] = [], marks: Heads["marks"] = {}, gaps = new Map<string, Gap>();
+  const bases: PointHead[] = [], failures: FsError[] = [];
+  let lostEnd: string | null = null, hasSoundEnd = false;
+  for (const source of usable) {
+    const found = await readTarget(source).catch(unreadable);
+    if (found instanceof Error) {
+      failures.push(found);
+      lostEnd = found.message;
+      continue;
+    }
+    const { shelf: { target, live, base, unreadable: unread, lastNr }, mark } = found;
+    const end = unread.find(({ nr }) => nr === lastNr);
+    lostEnd = end?.error.message ?? lostEnd;
+    hasSoundEnd ||= live.length > 0 && end === undefined;
+    for (const { error } of unread) failures.push(error);
+    for (const gap of found.shelf.gaps) gaps.set(gapKey(gap), gap);
+    if (base !== null) bases.push(base.head);
+    copies.push(live.map(({ head }) => ({ target, head })));
+    marks[target.name] = mark;
+  }
+  const whole = {
+    gaps: [...gaps.values()],
+    bases,
+    failures,
+    lostEnd: hasSoundEnd ? null : lostEnd,
+  };
+  return { points: grouped(copies.flat()), marks, whole };
+}
+
+/** `known`: the marks of the last update, by the name of the target. */
+export async function readHeads(sources: Sources, known: Heads["marks"]): Promise<Heads> {
+  return await readAllAdded(sources, known) ?? await readAll(sources);
+}

@@ -1,0 +1,475 @@
+/**
+ * The records of inodes, and their names. Each row holds from the point `since` to before the point
+ * `until`. A record that comes again unchanged adds no row, and renaming a directory changes only the
+ * rows of that directory.
+ *
+ * Eras are counted from 0 here, which takes no space in a row.
+ */
+
+import { Buffer } from "node:buffer";
+import { bytesOfText } from "../../../format/text.ts";
+import { escaped, unescaped } from "../../base/tables.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import { PREFIX } from "../state/home.ts";
+import { isDirectory } from "../state/inodes.ts";
+import type { Database } from "../../base/database.ts";
+import { Table } from "./table.ts";
+import { decodeRecord, encodeRecord } from "./record_codec.ts";
+
+/** The attribute of an inode that a restore has put in its place and not finished. */
+export const UNFINISHED = `${PREFIX}restoring`;
+/** The `until` of what holds at the newest point of its era. */
+export const STILL = 2 ** 31 - 1;
+
+export const isUnfinished = ({ xattrs }: InodeRecord): boolean =>
+  xattrs.some((pair) => pair[0] === UNFINISHED);
+
+export interface Span {
+  readonly since: number;
+  readonly until: number;
+}
+
+export interface Recorded extends Span {
+  readonly record: InodeRecord;
+  /** Its place among the records of the point `since`. */
+  readonly line: number;
+}
+
+type Links = InodeRecord["links"];
+
+export interface Deletion extends Recorded {
+  /** Those of the record's names that were deleted. The inode may live on under others. */
+  readonly links: Links;
+}
+
+const KINDS = ["other", "directory", "unfinished"] as const;
+
+export interface Named extends Span {
+  readonly name: string;
+  readonly ino: number;
+  readonly kind: typeof KINDS[number];
+}
+
+export interface NamePage {
+  readonly named: Named[];
+  readonly next: string | null;
+}
+
+/** A point as the rows name it. */
+export interface Place {
+  readonly eraNr: number;
+  readonly nr: number;
+}
+
+/** In rows `until` is 0 for `STILL`. */
+interface RecordRow extends Span {
+  readonly era: number;
+  readonly ino: number;
+  readonly line: number;
+  /** The last point that had this record. */
+  readonly seen: number;
+  readonly data: Uint8Array;
+}
+
+interface NameRow extends Span {
+  readonly era: number;
+  readonly parent: number;
+  readonly name: string;
+  readonly ino: number;
+  readonly kind: number;
+}
+
+interface PageRow {
+  readonly era: number;
+  readonly page: number;
+  readonly bits: Uint8Array;
+}
+
+interface SizeRow {
+  readonly era: number;
+  readonly dir: number;
+  readonly bytes: number;
+}
+
+const PAGE_ROWS = 1024;
+const HOLDS = "since <= ? AND (until = 0 OR until > ?)";
+const ENDED = "(until) WHERE until > 0";
+
+const kindOf = (record: InodeRecord): number =>
+  KINDS.indexOf(isUnfinished(record) ? "unfinished" : isDirectory(record) ? "directory" : "other");
+
+const recordedOf = ({ ino, since, until, line, data }: RecordRow): Recorded => (
+  { record: decodeRecord(ino, data), since, until: until || STILL, line }
+);
+
+const namedOf = ({ name, ino, since, until, kind }: NameRow): Named => (
+  { name: unescaped(name), ino, since, until: until || STILL, kind: KINDS[kind] }
+);
+
+/** A name has one row, and must count once in the size of its directory. */
+const distinct = (links: InodeRecord["links"]): InodeRecord["links"] =>
+  links.length < 2 ? links : [...new Map(links.map((link) => [link.join("/"), link])).values()];
+
+/**
+ * The names that an inode has lost, less one for each that it has gained: that one was renamed. It is
+ * taken to be one with the same name, else one in the same directory, else any.
+ */
+function unlinked(before: Links, after: Links): Links {
+  const without = (all: Links, others: Links) => {
+    const keys = new Set(others.map((link) => link.join("/")));
+    return all.filter((link) => !keys.has(link.join("/")));
+  };
+  let lost = without(before, after), gained = without(after, before);
+  const likenesses: ((link: Links[number]) => unknown)[] = [(l) => l[1], (l) => l[0], () => 0];
+  for (const keyOf of likenesses) {
+    const byKey = Map.groupBy(lost, keyOf);
+    gained = gained.filter((link) => byKey.get(keyOf(link))?.pop() === undefined);
+    lost = [...byKey.values()].flat();
+  }
+  return lost;
+}
+
+export class InodeTables {
+  readonly records: Table<RecordRow>;
+  readonly names: Table<NameRow>;
+  /** A bitmap of the inodes that exist at the newest point of each era. */
+  readonly alive: Table<PageRow>;
+  /** The bytes of the names in each directory at the newest point of its era, unless it is empty. */
+  readonly sizes: Table<SizeRow>;
+
+  constructor(private readonly db: Database) {
+    this.records = new Table(db, {
+      name: "records",
+      key: ["era", "ino", "since", "line"],
+      values: ["until", "seen", "data"],
+      indexes: [ENDED],
+    });
+    this.names = new Table(db, {
+      name: "names",
+      key: ["era", "parent", "name", "ino", "since"],
+      values: ["until", "kind"],
+      texts: ["name"],
+      indexes: [ENDED],
+    });
+    this.alive = new Table(db, { name: "alive", key: ["era", "page"], values: ["bits"] });
+    this.sizes = new Table(db, { name: "sizes", key: ["era", "dir"], values: ["bytes"] });
+  }
+
+  create(): void {
+    for (const table of [this.records, this.names, this.alive, this.sizes]) table.create();
+  }
+
+  /** Oldest first. */
+  recordsOf(eraNr: number, ino: number): Recorded[] {
+    return this.records.find(eraNr, ino).map(recordedOf);
+  }
+
+  recordAt({ eraNr, nr }: Place, ino: number): Recorded | null {
+    const row = this.#lastRow(eraNr, ino, nr);
+    return row === undefined || row.until > 0 && row.until <= nr ? null : recordedOf(row);
+  }
+
+  /** For an inode that the point is known to have. */
+  requireAt(place: Place, ino: number): Recorded {
+    const found = this.recordAt(place, ino);
+    if (found === null) throw this.db.damage(`a restore point lacks inode ${ino}`);
+    return found;
+  }
+
+  /** By inode, the records of some that have a name at the point. */
+  recordsOfNamed({ eraNr, nr }: Place, named: readonly { ino: number }[]): Map<number, Recorded> {
+    const where = `era = ? AND ino IN (SELECT value FROM json_each(?)) AND ${HOLDS}`;
+    const rows = this.records.select(
+      where,
+      eraNr,
+      JSON.stringify(named.map(({ ino }) => ino)),
+      nr,
+      nr,
+    );
+    const found = new Map(rows.map((row) => [row.ino, recordedOf(row)]));
+    const lacking = named.find(({ ino }) => !found.has(ino));
+    if (lacking) throw this.db.damage(`inode ${lacking.ino} has a name and no record`);
+    return found;
+  }
+
+  /** The record that holds at the newest point, and the last point that had it. */
+  current(eraNr: number, ino: number): RecordRow | null {
+    const row = this.#lastRow(eraNr, ino, STILL);
+    return row?.until === 0 ? row : null;
+  }
+
+  /** The `until` of the last record of an inode that has one. */
+  endOf(eraNr: number, ino: number): number {
+    return this.#lastRow(eraNr, ino, STILL)!.until || STILL;
+  }
+
+  #lastRow(era: number, ino: number, nr: number): RecordRow | undefined {
+    const where = "era = ? AND ino = ? AND since <= ? ORDER BY since DESC, line DESC LIMIT 1";
+    const [row] = this.records.select(where, era, ino, nr);
+    // A row that has ended may only be the last because a later one is hidden.
+    if (row?.until !== 0) this.records.checkAround([era, ino, nr + 1]);
+    return row;
+  }
+
+  /** Ascending. It checks no row: only a replay asks for all inodes. */
+  *inodesAt({ eraNr, nr }: Place): Generator<number> {
+    const sql = `SELECT ino FROM records WHERE era = ? AND ino > ? AND ${HOLDS}
+      ORDER BY ino LIMIT ${PAGE_ROWS}`;
+    for (let after = -1;;) {
+      const rows = this.db.lists(sql, eraNr, after, nr, nr);
+      if (rows.length === 0) return;
+      for (const [ino] of rows) yield after = ino as number;
+    }
+  }
+
+  /** The directories whose record has ended at the point, and that have names at the newest. */
+  *filledEndedAt({ eraNr, nr }: Place): Generator<number> {
+    const sql =
+      `SELECT DISTINCT ino FROM records WHERE until > 0 AND until = ? AND era = ? AND ino > ?
+      AND EXISTS (SELECT 1 FROM sizes WHERE sizes.era = records.era AND dir = ino)
+      ORDER BY ino LIMIT ${PAGE_ROWS}`;
+    for (let after = -1;;) {
+      const rows = this.db.lists(sql, nr, eraNr, after);
+      if (rows.length === 0) return;
+      for (const [ino] of rows) yield after = ino as number;
+    }
+  }
+
+  /** The records that have ended at `nr` or later, and have lost names other than by a rename. */
+  *deletedFrom(nr: number): Generator<Deletion> {
+    const where = `until > 0 AND (until, era, ino, since, line) > (?, ?, ?, ?, ?)
+      ORDER BY until, era, ino, since, line LIMIT ${PAGE_ROWS}`;
+    for (let after = [nr, -1, 0, 0, 0];;) {
+      const rows = this.records.select(where, ...after);
+      for (const row of rows) {
+        const recorded = recordedOf(row), links = this.#deletedLinks(row, recorded.record);
+        if (links.length > 0) yield { ...recorded, links };
+      }
+      if (rows.length < PAGE_ROWS) return;
+      const { until, era, ino, since, line } = rows.at(-1)!;
+      after = [until, era, ino, since, line];
+    }
+  }
+
+  #deletedLinks({ era, ino, since, line }: RecordRow, { links }: InodeRecord): Links {
+    const last = this.#lastRow(era, ino, STILL)!;
+    if (last.since === since && last.line === line) return links;
+    if (links.length < 2) return [];
+    const where = "era = ? AND ino = ? AND (since, line) > (?, ?) ORDER BY since, line LIMIT 1";
+    const [next] = this.records.select(where, era, ino, since, line);
+    return unlinked(links, decodeRecord(ino, next.data).links);
+  }
+
+  highestIno(eraNr: number): number {
+    return this.records.select("era = ? ORDER BY ino DESC LIMIT 1", eraNr)[0]?.ino ?? 0;
+  }
+
+  /** The size that a directory would have with the names that the newest point has in it. */
+  sizeByNames(eraNr: number, dir: number): number {
+    return this.sizes.select("era = ? AND dir = ?", eraNr, dir)[0]?.bytes ?? 0;
+  }
+
+  /** All that has had the name. */
+  holdersOf(eraNr: number, parent: number, name: string): Named[] {
+    return this.names.find(eraNr, parent, escaped(name)).map(namedOf);
+  }
+
+  /** Batches, sorted by name. A point is no snapshot: several inodes can claim one name. */
+  *namesIn({ eraNr, nr }: Place, dir: number): Generator<Named[]> {
+    // SQLite would skip a row whose span is damaged, and its checksum would never be looked at.
+    for (const batch of this.#namesWhere("TRUE", eraNr, dir)) {
+      yield batch.filter(({ since, until }) => since <= nr && nr < until);
+    }
+  }
+
+  /** One batch of `namesIn`, for a reader that holds no snapshot between two. Begin with "". */
+  namesAfter({ eraNr, nr }: Place, dir: number, after: string, count: number): NamePage {
+    const { named, next } = this.#pageOfNames("TRUE", eraNr, dir, after, count);
+    return { named: named.filter(({ since, until }) => since <= nr && nr < until), next };
+  }
+
+  /** As `namesIn` at the newest point, and faster in a directory with many former names. */
+  currentNamesIn(eraNr: number, dir: number): Generator<Named[]> {
+    return this.#namesWhere("until = 0", eraNr, dir);
+  }
+
+  /** `condition` must hold for all current names, whose sum shows whether one is missing. */
+  *#namesWhere(condition: string, era: number, dir: number): Generator<Named[]> {
+    let bytes = 0;
+    for (let after: string | null = ""; after !== null;) {
+      const { named, next } = this.#pageOfNames(condition, era, dir, after, PAGE_ROWS);
+      after = next;
+      for (const { name, until } of named) if (until === STILL) bytes += bytesOfText(name).length;
+      yield named;
+    }
+    if (this.db.isKept && bytes !== this.sizeByNames(era, dir)) {
+      throw this.db.damage(`some names of the directory with inode ${dir} are missing`);
+    }
+  }
+
+  /** About `count` rows, with all of each name. `next` is the `after` of the next page, if any. */
+  #pageOfNames(
+    condition: string,
+    era: number,
+    dir: number,
+    after: string,
+    count: number,
+  ): NamePage {
+    const inDir = `era = ? AND parent = ? AND ${condition}`;
+    const page = `${inDir} AND name > ? ORDER BY name LIMIT ${count}`;
+    let rows = this.names.select(page, era, dir, after);
+    const next = rows.length < count ? null : rows.at(-1)!.name;
+    if (next !== null) {
+      const same = this.names.select(`${inDir} AND name = ?`, era, dir, next);
+      rows = [...rows.filter((row) => row.name !== next), ...same];
+    }
+    this.names.checkAround([era, dir, after], rows.at(-1));
+    return { named: rows.map(namedOf), next };
+  }
+
+  /** The inodes that exist at the newest point: all, or some pages of them from `firstPage` on. */
+  aliveIn(eraNr: number, firstPage = 0, pages = Infinity): InodeSet {
+    const inodes = new InodeSet();
+    while (pages > 0) {
+      const where = "era = ? AND page >= ? ORDER BY page LIMIT ?";
+      const rows = this.alive.select(where, eraNr, firstPage, Math.min(pages, PAGE_ROWS));
+      if (rows.length === 0) break;
+      for (const { page, bits } of rows) inodes.addPage(page, bits);
+      firstPage = rows.at(-1)!.page + 1;
+      pages -= rows.length;
+    }
+    return inodes;
+  }
+
+  /** Removes some of the rows that ended at `nr` or before. Returns the records; null if none is left. */
+  expire(nr: number): InodeRecord[] | null {
+    const where = `until > 0 AND until <= ? LIMIT ${PAGE_ROWS}`;
+    const names = this.names.select(where, nr), records = this.records.select(where, nr);
+    for (const row of names) this.names.removeRow(row);
+    for (const row of records) this.records.removeRow(row);
+    return names.length + records.length === 0 ? null : records.map((r) => recordedOf(r).record);
+  }
+}
+
+/** Asks for each page of the bitmap once. Make one for each batch of work. */
+export class AliveInodes {
+  readonly #inodes = new InodeSet();
+  readonly #read = new Set<number>();
+  readonly #changed = new Set<number>();
+
+  constructor(private readonly tables: InodeTables, private readonly eraNr: number) {}
+
+  has(ino: number): boolean {
+    const page = InodeSet.pageOf(ino);
+    if (!this.#read.has(page)) {
+      this.#read.add(page);
+      for (const { bits } of this.tables.alive.find(this.eraNr, page)) {
+        this.#inodes.addPage(page, bits);
+      }
+    }
+    return this.#inodes.has(ino);
+  }
+
+  set(ino: number, isAlive: boolean): void {
+    if (this.has(ino) === isAlive) return;
+    if (isAlive) this.#inodes.add(ino);
+    else this.#inodes.delete(ino);
+    this.#changed.add(InodeSet.pageOf(ino));
+  }
+
+  save(): void {
+    for (const page of this.#changed) {
+      const bits = this.#inodes.bitsOf(page);
+      if (bits.some(Boolean)) this.tables.alive.put({ era: this.eraNr, page, bits });
+      else this.tables.alive.remove(this.eraNr, page);
+    }
+  }
+}
+
+/** Applies records and deletions of one point, within one transaction that ends with `save`. */
+export class InodeChanges {
+  readonly #alive: AliveInodes;
+  /** By directory, in bytes of names. */
+  readonly #growths = new Map<number, number>();
+
+  constructor(private readonly tables: InodeTables, private readonly place: Place) {
+    this.#alive = new AliveInodes(tables, place.eraNr);
+  }
+
+  /** Returns the record that it replaces, null for a new inode, or "same". */
+  add(record: InodeRecord, line: number): Recorded | null | "same" {
+    const { eraNr: era, nr } = this.place, { records } = this.tables, { ino } = record;
+    const data = encodeRecord(record), row = this.#currentRow(ino);
+    if (row !== undefined && Buffer.compare(row.data, data) === 0) {
+      records.put({ ...row, seen: nr });
+      return "same";
+    }
+    const before = row === undefined ? null : recordedOf(row);
+    if (row !== undefined) records.put({ ...row, until: nr });
+    records.put({ era, ino, since: nr, line, until: 0, seen: nr, data });
+    this.#alive.set(ino, true);
+    this.#rename(before?.record ?? null, record);
+    return before;
+  }
+
+  /** A census can list an inode whose record could not be written. */
+  addWithoutRecord(ino: number): void {
+    this.#alive.set(ino, true);
+  }
+
+  /** Returns the inode's last record. */
+  end(ino: number): Recorded | null {
+    const row = this.#currentRow(ino);
+    this.#alive.set(ino, false);
+    if (row === undefined) return null;
+    const before = recordedOf(row);
+    this.tables.records.put({ ...row, until: this.place.nr });
+    this.#rename(before.record, null);
+    return before;
+  }
+
+  save(): void {
+    const { tables, place: { eraNr: era } } = this;
+    this.#alive.save();
+    for (const [dir, growth] of this.#growths) {
+      const bytes = tables.sizeByNames(era, dir) + growth;
+      if (bytes > 0) tables.sizes.put({ era, dir, bytes });
+      else tables.sizes.remove(era, dir);
+    }
+  }
+
+  #grow(dir: number, bytes: number): void {
+    this.#growths.set(dir, (this.#growths.get(dir) ?? 0) + bytes);
+  }
+
+  #currentRow(ino: number): RecordRow | undefined {
+    if (!this.#alive.has(ino)) return undefined;
+    return this.tables.current(this.place.eraNr, ino) ?? undefined;
+  }
+
+  #rename(before: InodeRecord | null, after: InodeRecord | null): void {
+    const { eraNr: era, nr } = this.place, { names } = this.tables;
+    const keysOf = ({ links }: InodeRecord) => new Set(links.map((link) => link.join("/")));
+    const kept = before !== null && after !== null && kindOf(before) === kindOf(after)
+      ? keysOf(before).intersection(keysOf(after))
+      : null;
+    const changedLinks = (record: InodeRecord | null) => {
+      const links = distinct(record?.links ?? []);
+      return kept ? links.filter((link) => !kept.has(link.join("/"))) : links;
+    };
+    for (const [parent, name] of changedLinks(before)) {
+      const where = "era = ? AND parent = ? AND name = ? AND ino = ? AND until = 0";
+      for (const row of names.select(where, era, parent, escaped(name), before!.ino)) {
+        if (row.since === nr) names.removeRow(row);
+        else names.put({ ...row, until: nr });
+        this.#grow(parent, -bytesOfText(name).length);
+      }
+    }
+    for (const [parent, name] of changedLinks(after)) {
+      const { ino } = after!, kind = kindOf(after!);
+      names.put({ era, parent, name: escaped(name), ino, since: nr, until: 0, kind });
+      this.#grow(parent, bytesOfText(name).length);
+    }
+  }
+}

@@ -1,0 +1,190 @@
+/**
+ * The tables of an index, whose rows carry checksums.
+ *
+ * Invariant: no damaged row is returned. SQLite finds broken pages, and the checksums find changed
+ * values. A condition in SQL can hide a damaged row before its checksum is seen. So a search whose miss
+ * is an answer asks for a range of keys only, and also checks the rows at both ends of what it got.
+ */
+
+import type { Database, Value } from "../../base/database.ts";
+
+/** One statement for so many rows takes less than half the time of one for each. */
+const ROWS_PER_INSERT = 32;
+
+const marks = (count: number): string => new Array(count).fill("?").join();
+
+/** The rows of one table that a transaction has put, and that SQLite has yet to get. */
+class HeldRows {
+  readonly #values: Value[] = [];
+  readonly #one: string;
+  readonly #many: string;
+
+  constructor(private readonly db: Database, table: string, private readonly width: number) {
+    this.#one = `REPLACE INTO ${table} VALUES (${marks(width)})`;
+    this.#many = this.#one + `, (${marks(width)})`.repeat(ROWS_PER_INSERT - 1);
+  }
+
+  add(row: readonly Value[]): void {
+    if (this.#values.push(...row) < ROWS_PER_INSERT * this.width) return;
+    this.db.run(this.#many, ...this.#values.splice(0));
+  }
+
+  write(): void {
+    while (this.#values.length > 0) this.db.run(this.#one, ...this.#values.splice(0, this.width));
+  }
+
+  discard(): void {
+    this.#values.length = 0;
+  }
+}
+
+const FNV_OFFSET = 0x811c9dc5 | 0, FNV_PRIME = 0x01000193;
+
+function withText(sum: number, text: string): number {
+  for (let i = 0; i < text.length; i++) sum = Math.imul(sum ^ text.charCodeAt(i), FNV_PRIME);
+  return sum;
+}
+
+function withBytes(sum: number, bytes: Uint8Array): number {
+  for (let i = 0, { length } = bytes; i < length; i++) sum = Math.imul(sum ^ bytes[i], FNV_PRIME);
+  return sum;
+}
+
+/** FNV-1a. Any change of one byte, character or half of a number changes it. */
+function checksumOf(values: readonly Value[]): number {
+  let sum = FNV_OFFSET;
+  for (const value of values) {
+    if (typeof value === "number") {
+      sum = Math.imul(Math.imul(sum ^ value, FNV_PRIME) ^ value / 2 ** 32, FNV_PRIME);
+    } else if (typeof value === "string") sum = withText(sum, value);
+    else if (value !== null) sum = withBytes(sum, value);
+    sum = Math.imul(sum ^ 0x100, FNV_PRIME);
+  }
+  return sum;
+}
+
+export interface Schema<Row> {
+  readonly name: string;
+  /** Rows are stored in the order of these columns. */
+  readonly key: readonly (keyof Row & string)[];
+  readonly values: readonly (keyof Row & string)[];
+  /** The other columns hold whole numbers or bytes. */
+  readonly texts?: readonly (keyof Row & string)[];
+  /** Each is the end of a `CREATE INDEX`, such as `(until) WHERE until > 0`. */
+  readonly indexes?: readonly string[];
+}
+
+export class Table<Row extends { readonly [K in keyof Row]: Value }> {
+  readonly #columns: readonly (keyof Row & string)[];
+  readonly #held: HeldRows;
+
+  constructor(private readonly db: Database, private readonly schema: Schema<Row>) {
+    this.#columns = [...schema.key, ...schema.values];
+    db.held.push(this.#held = new HeldRows(db, schema.name, this.#columns.length + 1));
+  }
+
+  create(): void {
+    const { name, key, texts = [], indexes = [] } = this.schema;
+    // Without a type each number would take the eight bytes of a double.
+    const columns = this.#columns.map((c) => `${c} ${texts.includes(c) ? "TEXT" : "INT"}`);
+    this.db.define(
+      `CREATE TABLE ${name} (${columns}, checksum INT, PRIMARY KEY (${key})) WITHOUT ROWID`,
+    );
+    for (const [i, index] of indexes.entries()) {
+      this.db.define(`CREATE INDEX ${name}_${i} ON ${name} ${index}`);
+    }
+  }
+
+  /** Replaces the row with the same key. Call it within `Database.change`. */
+  put(row: Row): void {
+    const values: Value[] = this.#columns.map((column) => row[column]);
+    values.push(this.db.isKept ? checksumOf(values) : 0);
+    this.#held.add(values);
+  }
+
+  /** `where` may end in `ORDER BY` and `LIMIT`. */
+  select(where: string, ...values: Value[]): Row[] {
+    const { name, texts = [] } = this.schema, sql = `SELECT * FROM ${name} WHERE ${where}`;
+    this.#held.write();
+    return this.db.lists(sql, ...values).map((stored) => {
+      const checksum = stored.pop(), row: Record<string, Value> = {};
+      for (let i = 0; i < stored.length; i++) row[this.#columns[i]] = stored[i];
+      // A text that has turned into bytes keeps its checksum.
+      const isSound = !this.db.isKept ||
+        checksum === checksumOf(stored) && texts.every((column) => typeof row[column] === "string");
+      if (!isSound) throw this.db.damage(`a row of its ${name} has a wrong checksum`);
+      return row as Row;
+    });
+  }
+
+  /** The rows whose key begins with these values, in their order. Use it where a miss is an answer. */
+  find(...prefix: Value[]): Row[] {
+    const where = `${this.#compared("=", prefix)} ORDER BY ${this.schema.key}`;
+    const rows = this.select(where, ...prefix);
+    this.checkAround(prefix, rows.at(-1));
+    return rows;
+  }
+
+  /**
+   * Throws if a damaged key has cut short a search that began at the key `first` and ended with the row
+   * `last`. Such a search begins right behind the damaged row, or ends right before it.
+   */
+  checkAround(first: readonly Value[], last?: Row): void {
+    if (!this.db.isKept) return;
+    const { key } = this.schema, backwards = key.map((column) => `${column} DESC`);
+    this.select(`${this.#compared("<", first)} ORDER BY ${backwards} LIMIT 1`, ...first);
+    const end = last === undefined ? first : this.#keyOf(last);
+    const behind = this.#compared(last === undefined ? ">=" : ">", end);
+    this.select(`${behind} ORDER BY ${key} LIMIT 1`, ...end);
+  }
+
+  /** It costs no more than `count` rows. */
+  hasMoreThan(count: number): boolean {
+    return this.select("TRUE LIMIT 1 OFFSET ?", Math.floor(count)).length > 0;
+  }
+
+  /** Removes the rows whose key begins with these values. */
+  remove(...prefix: Value[]): void {
+    this.#held.write();
+    this.db.run(`DELETE FROM ${this.schema.name} WHERE ${this.#compared("=", prefix)}`, ...prefix);
+  }
+
+  removeRow(row: Row): void {
+    this.remove(...this.#keyOf(row));
+  }
+
+  #keyOf(row: Row): Value[] {
+    return this.schema.key.map((column) => row[column]);
+  }
+
+  #compared(operator: string, { length }: readonly Value[]): string {
+    return `(${this.schema.key.slice(0, length)}) ${operator} (${marks(length)})`;
+  }
+}
+
+/** The one document in which an index says how far it has come, and what it is of. */
+export class StateTable<State extends { readonly version: number }> {
+  readonly #table: Table<{ nr: number; data: string }>;
+
+  /** If the database is empty, `create` makes the other tables and returns the first state. */
+  constructor(private readonly db: Database, version: number, create: () => State) {
+    this.#table = new Table(db, { name: "state", key: ["nr"], values: ["data"], texts: ["data"] });
+    const isEmpty = () => db.one("SELECT 1 FROM sqlite_schema LIMIT 1") === undefined;
+    const begin = () => {
+      this.#table.create();
+      this.put(create());
+    };
+    if (isEmpty()) db.change(() => isEmpty() && begin());
+    if (this.get().version !== version) throw db.damage("it is of another version of scoutfs");
+  }
+
+  get(): State {
+    const [row] = this.#table.select("TRUE");
+    if (row === undefined) throw this.db.damage("its state is missing");
+    return JSON.parse(row.data);
+  }
+
+  put(state: State): void {
+    this.#table.put({ nr: 0, data: JSON.stringify(state) });
+  }
+}

@@ -1,0 +1,227 @@
+/**
+ * Brings an index up to date with the points on the targets: it adds the new ones, and drops what a
+ * merge has replaced. Any other change of the past makes the index stale, and it is built anew.
+ *
+ * Invariants:
+ * - A target that is away takes nothing out of the index.
+ * - The marks are stored last. Until then each update finds the same work again, and goes on with it.
+ */
+
+import type { FsError } from "../../../fs/io/errors.ts";
+import type { ReadingEnv } from "../../base/env.ts";
+import { isObstacle } from "../../base/errors.ts";
+import type { Phase } from "../../base/monitor.ts";
+import { comparePoints } from "../catalog/shelf.ts";
+import type { Sources } from "../state/sources.ts";
+import { applyPoints, holdersOf, isWrittenBase } from "./apply.ts";
+import { type CatalogIndex, type IndexedPoint } from "./catalog_index.ts";
+import { type FoundPoint, type Heads, readHeads } from "./heads.ts";
+import { findStrays, readManifests } from "./manifests.ts";
+import { packRecordIn } from "./packs.ts";
+
+/** What an update has seen of the targets, beside the points. */
+export interface Findings {
+  /** Of heads and targets that cannot be read. */
+  readonly failures: readonly FsError[];
+  /** Why a point that is newer than all in the index may be missing. */
+  readonly lostEnd: string | null;
+  /** Some of the catalog could not be read, and another try may get it. */
+  readonly hasObstacle: boolean;
+}
+
+const PROGRESS_MS = 10_000;
+/** Steps can end without waiting, which would keep signals and readers of offline files waiting. */
+const STEPS_PER_PAUSE = 32, MS_PER_PAUSE = 20;
+
+/** Tells how far a long update is, and lets other work of the process go on. */
+class Progress implements Disposable {
+  readonly #phase: Phase;
+  #toldAt: number;
+  #pausedAt: number;
+
+  constructor(private readonly env: ReadingEnv, private readonly pending: readonly FoundPoint[]) {
+    this.#toldAt = this.#pausedAt = env.clock.now();
+    this.#phase = env.monitor.begin("indexing the catalog", "step");
+  }
+
+  readonly onStep = async (): Promise<void> => {
+    const { clock, monitor, signal } = this.env;
+    signal.throwIfAborted();
+    const steps = ++this.#phase.count;
+    if (steps % STEPS_PER_PAUSE === 0 || Math.abs(clock.now() - this.#pausedAt) >= MS_PER_PAUSE) {
+      await clock.sleep(0);
+      this.#pausedAt = clock.now();
+    }
+    if (Math.abs(clock.now() - this.#toldAt) < PROGRESS_MS || steps < STEPS_PER_PAUSE) return;
+    this.#toldAt = clock.now();
+    const share = Math.min(99, Math.floor(100 * steps / stepsFor(this.pending)));
+    monitor.log(`indexing the catalog: ${share}%`);
+  };
+
+  [Symbol.dispose](): void {
+    this.#phase[Symbol.dispose]();
+  }
+}
+
+const stepsFor = (points: readonly FoundPoint[]): number =>
+  points.reduce((steps, { head }) => steps + 1 + head.records.length, 0);
+
+/** Fills an empty index with all that can be read, however much is damaged. It reads no manifest. */
+export async function replayInto(
+  env: ReadingEnv,
+  index: CatalogIndex,
+  sources: Sources,
+): Promise<Findings> {
+  const { points, whole } = await readHeads(sources, {}), { failures, lostEnd, gaps } = whole!;
+  let hasObstacle = failures.some(isObstacle);
+  using progress = new Progress(env, points);
+  await applyPoints(index, [], points, {
+    usesRemains: true,
+    onDamage: (e) => void (hasObstacle ||= isObstacle(e)),
+    onStep: progress.onStep,
+  });
+  index.change(() => ({ gaps, isComplete: true }));
+  return { failures, lostEnd, hasObstacle };
+}
+
+/**
+ * Throws an `IndexError` if the index is stale, and the failure of a point that cannot be read whole.
+ * Does nothing, and returns null, if that would take more than `mostSteps` segments and points.
+ */
+export async function updateIndex(
+  env: ReadingEnv,
+  index: CatalogIndex,
+  sources: Sources,
+  mostSteps = Infinity,
+): Promise<Findings | null> {
+  const heads = await readHeads(sources, index.state.marks), { whole } = heads;
+  const { failures = [], lostEnd = null } = whole ?? {};
+  const obstacle = failures.find(isObstacle);
+  if (obstacle !== undefined) throw obstacle;
+  if (whole !== null || heads.points.length > 0 || !index.state.isComplete) {
+    if (!await new Update(env, index, sources, heads).run(mostSteps)) return null;
+  }
+  return { failures, lostEnd, hasObstacle: false };
+}
+
+class Update {
+  readonly #points: IndexedPoint[];
+  readonly #found: Map<string, FoundPoint>;
+  /** The names of the configured targets whose heads were not all read. */
+  readonly #unseen: Set<string>;
+
+  constructor(
+    private readonly env: ReadingEnv,
+    private readonly index: CatalogIndex,
+    private readonly sources: Sources,
+    private readonly heads: Heads,
+  ) {
+    this.#points = index.points();
+    this.#found = new Map(heads.points.map((found) => [found.head.id, found]));
+    const seen = heads.whole === null ? [] : sources.usable.map(({ target }) => target.name);
+    this.#unseen = new Set(env.targets.keys()).difference(new Set(seen));
+  }
+
+  async run(mostSteps: number): Promise<boolean> {
+    const { index, sources, heads: { marks, whole } } = this, points = this.#points;
+    const pending = this.#pending();
+    if (stepsFor(pending) > mostSteps) return false;
+    using progress = new Progress(this.env, pending);
+    const { onStep } = progress;
+    this.#renewHolders();
+    await applyPoints(index, points, pending, {
+      usesRemains: false,
+      onDamage: (e) => {
+        throw e;
+      },
+      onStep,
+    });
+    if (whole !== null) await this.#expire(onStep);
+    const era = points.at(-1)?.era ?? 0;
+    if (era !== index.state.listedEra) {
+      await findStrays(index, sources);
+      index.change(() => ({ listedEra: era }));
+    }
+    await readManifests(index, sources, points, onStep);
+    // The points of a target that is away may have been merged elsewhere: all is read when it is back.
+    index.change(() => ({ marks, gaps: whole?.gaps ?? index.state.gaps, isComplete: true }));
+    return true;
+  }
+
+  /** Whether a target has the point, as far as is known. */
+  readonly #isHeld = ({ id, holders }: IndexedPoint): boolean =>
+    this.#found.has(id) || holders.some((name) => this.#unseen.has(name));
+
+  /** The points to add. Throws if the index has to be built anew. */
+  #pending(): FoundPoint[] {
+    const { index, heads } = this, points = this.#points, last = points.at(-1);
+    const isMerged = (point: IndexedPoint) =>
+      heads.whole?.bases.some((base) => comparePoints(point, base) <= 0) ?? true;
+    const lost = points.find((point) => !this.#isHeld(point) && !isMerged(point));
+    if (lost !== undefined) {
+      throw index.db.damage(`no target has its restore point ${lost.id} any more`);
+    }
+    const ids = new Set(points.map(({ id }) => id));
+    const pending = heads.points.filter(({ head }) => !ids.has(head.id)), next = pending[0]?.head;
+    if (last !== undefined && next !== undefined && comparePoints(next, last) < 0) {
+      throw index.db.damage(`it lacks the earlier restore point ${next.id}`);
+    }
+    const { begun } = index.state;
+    if (begun !== null && begun.id !== next?.id) {
+      throw index.db.damage(`restore point ${begun.id}, which it was adding, is not the next`);
+    }
+    // Deleting all rows of an era would take as long as building the index anew.
+    const first = points.find(this.#isHeld) ?? next;
+    if (heads.whole !== null && last !== undefined && first?.era !== points[0].era) {
+      throw index.db.damage("the restore points of an earlier volume have expired");
+    }
+    return pending;
+  }
+
+  #renewHolders(): void {
+    const changed = this.#points.flatMap((point) => {
+      const found = this.#found.get(point.id);
+      if (found === undefined) return [];
+      const unseen = point.holders.filter((name) => this.#unseen.has(name));
+      const holders = new Set([...unseen, ...holdersOf(found)]);
+      const isBase = point.isBase || isWrittenBase(found);
+      const isSame = holders.symmetricDifference(new Set(point.holders)).size === 0;
+      return isSame && isBase === point.isBase ? [] : { ...point, holders: [...holders], isBase };
+    });
+    if (changed.length === 0) return;
+    this.index.change(() => changed.forEach((point) => this.index.putPoint(point)));
+  }
+
+  /** Drops the points that all targets have merged, and the rows that only they needed. */
+  async #expire(onStep: () => Promise<void>): Promise<void> {
+    const { index } = this, first = this.#points.find(this.#isHeld);
+    if (first === undefined || first.nr === 1) return;
+    index.change(() => {
+      for (let nr = index.state.firstNr; nr < first.nr; nr++) {
+        index.removePoint(nr);
+        index.packs.markDroppedAt(nr + 1);
+      }
+      return { firstNr: first.nr, isComplete: false };
+    });
+    for (let isDone = false; !isDone; await onStep()) {
+      index.change(() => {
+        const records = index.inodes.expire(first.nr);
+        isDone = records === null;
+        for (const record of records ?? []) this.#forgetIfGone(packRecordIn(record)?.id);
+      });
+    }
+  }
+
+  /** A pack that was reclaimed goes with its last record. */
+  #forgetIfGone(id: string | undefined): void {
+    const { packs, inodes, entries } = this.index;
+    const pack = id === undefined ? undefined : packs.get(id);
+    if (
+      !pack?.isGone || inodes.recordsOf(pack.recordedAs!.eraNr, pack.recordedAs!.ino).length > 0
+    ) {
+      return;
+    }
+    entries.removePack(pack.id);
+    packs.remove(pack.id);
+  }
+}

@@ -1,0 +1,43 @@
+/**
+ * Whether the index sees anything for reclaiming to do. It only proposes: a pass reads the points and
+ * lists the targets before it marks or removes anything.
+ */
+
+import type { Policy } from "../../base/policy/policy.ts";
+import type { CatalogIndex } from "./catalog_index.ts";
+import type { IndexedPack } from "./packs.ts";
+
+/** Shares of a pack that are dead: above the first it is repacked, below the second never. */
+export const MOSTLY = 0.5, LEAST_GAIN = 0.1;
+/** Of a pack without files: its head, its manifest and the end of the tar file. */
+export const PACK_OVERHEAD = 4096;
+/** Merging rewrites the whole catalog, so it waits until this share of the points has expired. */
+const WORTH_MERGING = 0.1;
+
+/** `now` decides which points have expired. */
+export function proposesReclaiming(index: CatalogIndex, policy: Policy, now: number): boolean {
+  const points = index.points(), { eraNr } = points.at(-1)!;
+  const cut = points.findLast(({ time }) => time <= now - policy.catalog.keepMs);
+  if (cut === undefined) return false;
+  if (cut.nr - points[0].nr > WORTH_MERGING * points.length || points[0].eraNr < cut.eraNr) {
+    return true;
+  }
+  const isHeld = (pack?: IndexedPack): pack is IndexedPack =>
+    pack?.recordedAs?.eraNr === eraNr && !pack.isGone;
+  let dead = 0, hasCandidate = false;
+  for (const [id, dropped] of index.packs.droppedBy(cut.nr)) {
+    const pack = index.packs.get(id);
+    if (!isHeld(pack)) continue;
+    if (pack.bytes <= dropped) return true;
+    const { size } = pack.facts!, waste = Math.max(0, size - PACK_OVERHEAD - pack.bytes + dropped);
+    if (waste > MOSTLY * size && policy.reclaim.waste < 1) return true;
+    hasCandidate ||= waste >= LEAST_GAIN * size;
+    dead += waste;
+  }
+  // All packs are added up only as far as it takes to outweigh the dead bytes.
+  let held = 0;
+  for (const pack of hasCandidate ? index.packs.all() : []) {
+    if (isHeld(pack) && dead <= policy.reclaim.waste * (held += pack.facts!.size)) return false;
+  }
+  return hasCandidate;
+}

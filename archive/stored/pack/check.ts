@@ -1,0 +1,138 @@
+/**
+ * Reads a whole pack once, front to back, and proves every byte of it: the files' data by the sums of
+ * the manifest, all the rest by the seal. Memory is bounded by the manifest's, whatever the bytes are.
+ *
+ * The process that has written a pack need not compute the checksums of its large members again. Their
+ * fingerprints prove that the data is what it has hashed, and the seal that the manifest has the results.
+ */
+
+import { createHash, type Hash } from "node:crypto";
+import { textOfBytes } from "../../../format/text.ts";
+import { Bytes } from "../../base/bytes.ts";
+import { DamageError } from "../../base/errors.ts";
+import { type Hashers, inThisThread } from "../../base/hasher.ts";
+import { manifestPath, MAX_MANIFEST_BYTES, parseManifest } from "./manifest.ts";
+import { MAX_MAP_BYTES } from "./sparse_map.ts";
+import {
+  announcesList,
+  announcesSparse,
+  beginsWith,
+  MAX_PAX_BYTES,
+  paddingOf,
+  parseHeader,
+  TAR_BLOCK,
+  TYPE_FILE,
+  TYPE_PAX,
+} from "./tar.ts";
+
+/** A line of the manifest is longer than this. */
+const MAX_MEMBERS = MAX_MANIFEST_BYTES / 200;
+
+export interface ExpectedPack {
+  readonly id: string;
+  readonly seal: string;
+  /** Of members that this process has hashed, by the place of their data. */
+  readonly fingerprints?: ReadonlyMap<number, string> | undefined;
+}
+
+/** The data of a member, as it was read. */
+type Seen =
+  & { readonly at: number; readonly length: number }
+  & ({ readonly sha256: string } | { readonly hasItsFingerprint: boolean });
+
+/** Returns the bytes of the manifest. DamageError unless the chunks are exactly that pack. */
+export async function checkPack(
+  chunks: AsyncIterable<Uint8Array>,
+  pack: ExpectedPack,
+  hashers = inThisThread,
+): Promise<Uint8Array> {
+  const iterator = chunks[Symbol.asyncIterator](), bytes = new Bytes(iterator);
+  try {
+    const seal = createHash("sha256"), seen: Seen[] = [];
+    const size = await readMembers(bytes, seal, pack, seen, hashers);
+    const manifest = new Uint8Array(await bytes.take(atMost(size, MAX_MANIFEST_BYTES, bytes)));
+    const { entries, trailer } = parseManifest(manifest, pack.id);
+    const found = seal.update(manifest.subarray(0, trailer.length)).digest("hex");
+    if (found !== pack.seal || found !== trailer.seal || entries.length !== seen.length) {
+      throw new DamageError("its headers have a wrong checksum");
+    }
+    entries.forEach(({ path, piece }, i) => {
+      const data = seen[i];
+      const isRight = "sha256" in data ? data.sha256 === piece.sha256 : data.hasItsFingerprint;
+      if (isRight && data.at === piece.at && data.length === piece.length) return;
+      throw new DamageError(`${path} at byte ${piece.at} has a wrong checksum`);
+    });
+    const end = await bytes.take(paddingOf(size) + 2 * TAR_BLOCK);
+    if (end.some(Boolean) || !await bytes.isAtEnd()) throw new DamageError("its end is damaged");
+    return manifest;
+  } finally {
+    await iterator.return?.();
+  }
+}
+
+function atMost(n: number, limit: number, { position }: Bytes): number {
+  if (n <= limit) return n;
+  throw new DamageError(`the member before byte ${position} is damaged`);
+}
+
+/** Up to and with the header of the manifest; returns the manifest's size. */
+async function readMembers(
+  bytes: Bytes,
+  seal: Hash,
+  pack: ExpectedPack,
+  seen: Seen[],
+  hashers: Hashers,
+): Promise<number> {
+  const last = `${manifestPath(pack.id)}\0`;
+  for (let isSparse = false, isList = false, isExtended = false;;) {
+    const start = bytes.position, block = await bytes.take(TAR_BLOCK);
+    const { type, size } = parseHeader(block, start);
+    seal.update(block);
+    if (!isExtended && beginsWith(block, last)) return size;
+    isExtended = type === TYPE_PAX;
+    if (type !== TYPE_FILE || start === 0) {
+      const body = await bytes.take(atMost(size, MAX_PAX_BYTES, bytes) + paddingOf(size));
+      seal.update(body);
+      isSparse = isExtended && announcesSparse(body);
+      isList = isExtended && announcesList(body);
+      continue;
+    }
+    if (isList) {
+      await bytes.pass(size + paddingOf(size), (part) => seal.update(part));
+      isList = false;
+      continue;
+    }
+    const length = size - (isSparse ? await readMap(bytes, seal, size) : 0);
+    atMost(seen.push(await readData(bytes, length, pack, hashers)), MAX_MEMBERS, bytes);
+    if (paddingOf(size) > 0) seal.update(await bytes.take(paddingOf(size)));
+    isSparse = false;
+  }
+}
+
+async function readData(
+  bytes: Bytes,
+  length: number,
+  pack: ExpectedPack,
+  hashers: Hashers,
+): Promise<Seen> {
+  const at = bytes.position, fingerprint = pack.fingerprints?.get(at);
+  if (fingerprint !== undefined && hashers.beginFingerprint !== undefined) {
+    using digest = hashers.beginFingerprint();
+    await bytes.pass(length, (part) => digest.update(part));
+    return { at, length, hasItsFingerprint: digest.finish() === fingerprint };
+  }
+  using hasher = hashers.begin({ length });
+  await bytes.pass(length, (part) => hasher.update(part));
+  return { at, length, sha256: (await hasher.finish()).sha256 };
+}
+
+/** Returns the map's length: a count, then two lines for each range. */
+async function readMap(bytes: Bytes, seal: Hash, size: number): Promise<number> {
+  for (let length = TAR_BLOCK, linesLeft: number | undefined;; length += TAR_BLOCK) {
+    atMost(length, Math.min(size, MAX_MAP_BYTES), bytes);
+    const block = await bytes.take(TAR_BLOCK), lines = textOfBytes(block).split("\n");
+    seal.update(block);
+    linesLeft = (linesLeft ?? 1 + 2 * Number(lines[0])) - (lines.length - 1);
+    if (linesLeft <= 0) return length;
+  }
+}

@@ -1,0 +1,246 @@
+/**
+ * A pack's last member, which lists what it holds: lines of JSON (docs/spec/archive-format.md). A head, an
+ * entry for each piece of a file, and a trailer by which the manifest is found and checked alone.
+ *
+ * The trailer's *seal* is the SHA-256 of all bytes before that line except the files' data, whose
+ * sums are among them. So it stands for the whole pack, and no byte is hashed twice.
+ */
+
+import { createHash } from "node:crypto";
+import { textOfBytes } from "../../../format/text.ts";
+import { SM_SIZE } from "../../../format/constants.ts";
+import type { Range, Time } from "../../../fs/live/volume.ts";
+import {
+  DamageError,
+  isColdFailure,
+  isTargetFailure,
+  NotUnderstoodError,
+} from "../../base/errors.ts";
+import { NEWEST_FORMAT } from "../../base/format.ts";
+import { readRange, type Target } from "../../base/target.ts";
+import { MAX_MAP_BYTES } from "./sparse_map.ts";
+
+export const MAX_MANIFEST_BYTES = 32 << 20;
+/** Of one file with tables, where one entry lists them all. */
+export const MAX_PIECES = 30_000;
+/** The trailer, its padding and the end of the tar file lie within it. */
+const TAIL_BYTES = 2048;
+const NEWLINE = 10;
+
+/** A range of a file, and where its data is in a pack. */
+export interface Extent {
+  /** In the file, holes included. */
+  readonly offset: number;
+  readonly bytes: number;
+  /** In the pack: the data without holes. */
+  readonly at: number;
+  readonly length: number;
+  readonly sha256: string;
+  /** Of one with holes. It ends at `at`; a slice's is cut from that of its member. */
+  readonly map?: { readonly length: number; readonly sha256: string };
+}
+
+export interface ChunkTable {
+  readonly chunkBytes: number;
+  /** Of its lines. */
+  readonly sha256: string;
+  /** Its lines are states of the member's SHA-256 (base/sha256_chain.ts). */
+  readonly chained?: true;
+}
+
+/** What a file's contents consist of: a member of a pack, or a slice of one (chunks.ts). */
+export interface Piece extends Extent {
+  readonly pack: string;
+  /** The member's table of chunks, if it has one. */
+  readonly table?: ChunkTable;
+  /** The member, for a piece that is shared with the version for which that was stored. */
+  readonly within?: Extent;
+  /** The file was being changed while this version of it was read. */
+  readonly changing?: true;
+}
+
+export interface PackHead {
+  readonly format: number;
+  readonly archive: string;
+  /** The fsid and the era that inode numbers belong to. */
+  readonly volume: string;
+  readonly era: number;
+  readonly pack: string;
+  readonly created: number;
+  readonly targets: readonly string[];
+  /** Of a later edition (archive/stored/pack/editions.ts): the id of the first, and a count from 1. */
+  readonly repacked?: { readonly origin: string; readonly edition: number } | undefined;
+}
+
+/** A file as it was when it was copied. Whoever uses a path must check its components. */
+export interface PackedFile {
+  readonly path: string;
+  /** Its other paths. */
+  readonly links: readonly string[];
+  readonly ino: number;
+  /** The data_version, in decimal. */
+  readonly version: string;
+  readonly size: number;
+  readonly mode: number;
+  readonly uid: number;
+  readonly gid: number;
+  readonly mtime: Time;
+  /** It tells two files apart that have had one inode number. Older packs lack it. */
+  readonly crtime?: Time | undefined;
+  readonly xattrs: readonly (readonly [name: string, value: string])[];
+}
+
+export interface ManifestEntry extends PackedFile {
+  readonly piece: Piece;
+  /** The number in the member's name, if the piece has a table and such a name. */
+  readonly part?: number | undefined;
+  /** The piece's table, and its ranges of data if it also has holes. */
+  readonly chunks?: readonly string[] | undefined;
+  readonly ranges?: readonly Range[] | undefined;
+  /** Of the last of several pieces with tables: all the others, in order. */
+  readonly before?: readonly Piece[] | undefined;
+}
+
+export interface Trailer {
+  /** Bytes and SHA-256 of the lines before it. */
+  readonly length: number;
+  readonly sha256: string;
+  readonly seal: string;
+}
+
+export interface Manifest {
+  readonly head: PackHead;
+  readonly entries: readonly ManifestEntry[];
+  readonly trailer: Trailer;
+}
+
+export const sha256Of = (bytes: Uint8Array): string =>
+  createHash("sha256").update(bytes).digest("hex");
+
+/** What the keys of all copies of a pack begin with. */
+export const packPrefix = (pack: string): string => `packs/${pack.slice(0, 2)}/${pack}.`;
+/** A copy that replaces a bad one has the next `generation`. */
+export const packKey = (pack: string, generation = 0): string =>
+  `${packPrefix(pack)}${generation === 0 ? "" : `${generation}.`}tar`;
+export const packOfKey = (key: string): string | null =>
+  /^packs\/..\/([0-9a-f]{16})\.(\d+\.)?tar$/.exec(key)?.[1] ?? null;
+/** A cold target, or one of tapes, has each manifest once more, where it can be read at once. */
+export const manifestKey = (pack: string): string => `manifests/${pack.slice(0, 2)}/${pack}.jsonl`;
+
+/** Our own members, in the one directory of which no file is ever packed. */
+export const headPath = (pack: string): string => `.archive/pack-${pack}.json`;
+export const manifestPath = (pack: string): string => `.archive/manifest-${pack}.jsonl`;
+
+// Checked by hand: a schema library takes longer for an entry than hashing its file does.
+const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && n as number >= 0;
+const isText = (s: unknown): s is string => typeof s === "string";
+const isTexts = (list: unknown): boolean => Array.isArray(list) && list.every(isText);
+const isTime = (t: Time): boolean => Number.isInteger(t?.sec) && isCount(t.nsec);
+const isSum = (s: unknown): boolean => isText(s) && /^[0-9a-f]{64}$/.test(s);
+
+const isHead = (h: PackHead): boolean =>
+  isTexts([h.archive, h.volume, h.pack]) && isCount(h.era) && isCount(h.created) &&
+  isTexts(h.targets) &&
+  (h.repacked === undefined || isText(h.repacked?.origin) && isCount(h.repacked.edition));
+const isTrailer = (t: Trailer): boolean =>
+  isCount(t.length) && t.length <= MAX_MANIFEST_BYTES && isSum(t.sha256) && isSum(t.seal);
+
+function isExtent({ offset, bytes, at, length, sha256, map }: Extent): boolean {
+  const fitsMap = map === undefined ? length === bytes : isCount(map?.length) &&
+    map.length <= Math.min(at, MAX_MAP_BYTES) && isSum(map.sha256) && length <= bytes;
+  return [offset, bytes, at, length].every(isCount) && isSum(sha256) && fitsMap;
+}
+
+const isTable = (table: Piece["table"]): boolean =>
+  isCount(table?.chunkBytes) && table!.chunkBytes > 0 && table!.chunkBytes % SM_SIZE === 0 &&
+  isSum(table!.sha256) && (table!.chained ?? true) === true;
+
+const isSlice = ({ offset, bytes, at, length, map, table, within }: Piece): boolean =>
+  isTable(table) && within !== null && isExtent(within!) && (!map || !!within!.map) &&
+  offset >= within!.offset &&
+  offset + bytes <= within!.offset + within!.bytes && at >= within!.at &&
+  at + length <= within!.at + within!.length && (at - within!.at) % table!.chunkBytes === 0;
+
+const isPiece = (piece: Piece, size: number): boolean =>
+  isText(piece?.pack) && /^[0-9a-f]{16}$/.test(piece.pack) && isExtent(piece) &&
+  piece.offset + piece.bytes <= size && (piece.table === undefined || isTable(piece.table)) &&
+  (piece.within === undefined || isSlice(piece)) && (piece.changing ?? true) === true;
+
+const isAbsentOrListOf = <T>(list: readonly T[] | undefined, isSound: (one: T) => boolean) =>
+  list === undefined || Array.isArray(list) && list.every(isSound);
+
+const hasSoundLists = ({ part = 0, chunks, ranges, before, size }: ManifestEntry): boolean =>
+  isCount(part) && isAbsentOrListOf(chunks, isSum) &&
+  isAbsentOrListOf(ranges, (range) => isCount(range?.offset) && isCount(range.length)) &&
+  isAbsentOrListOf(before, (piece) => isPiece(piece, size));
+
+const isEntry = (e: ManifestEntry, pack: string): boolean =>
+  isText(e.path) && isTexts(e.links) && isText(e.version) && /^\d{1,20}$/.test(e.version) &&
+  [e.ino, e.size, e.mode, e.uid, e.gid].every(isCount) && isTime(e.mtime) &&
+  (e.crtime === undefined || isTime(e.crtime)) && Array.isArray(e.xattrs) &&
+  e.xattrs.every((pair) => isTexts(pair) && pair.length === 2) &&
+  e.piece?.pack === pack && isPiece(e.piece, e.size) && e.piece.within === undefined &&
+  hasSoundLists(e);
+
+function parseLine<T>(line: string, what: string, isSound: (value: T) => boolean): T {
+  try {
+    const value = JSON.parse(line);
+    if (value !== null && isSound(value)) return value;
+  } catch (e) {
+    if (!(e instanceof SyntaxError)) throw e;
+  }
+  throw new DamageError(`the manifest's ${what} is damaged`);
+}
+
+/** The last line of `bytes`, and where it begins and ends. */
+function trailerIn(bytes: Uint8Array): { trailer: Trailer; from: number; to: number } {
+  const to = bytes.lastIndexOf(NEWLINE) + 1, from = bytes.lastIndexOf(NEWLINE, to - 2) + 1;
+  return { trailer: parseLine(textOfBytes(bytes.subarray(from, to)), "end", isTrailer), from, to };
+}
+
+export function parseManifest(bytes: Uint8Array, pack: string): Manifest {
+  const { trailer, from, to } = trailerIn(bytes), body = bytes.subarray(0, from);
+  if (to !== bytes.length || from !== trailer.length || sha256Of(body) !== trailer.sha256) {
+    throw new DamageError("the manifest has a wrong checksum");
+  }
+  const [first, ...lines] = textOfBytes(body).slice(0, -1).split("\n");
+  const { format } = parseLine(first, "head", (h: PackHead) => isCount(h.format));
+  if (format < 1 || format > NEWEST_FORMAT) {
+    throw new NotUnderstoodError(`pack ${pack} has format ${format}: it needs a newer scoutfs`);
+  }
+  const head = parseLine(first, "head", isHead);
+  if (head.pack !== pack) throw new DamageError("it holds another pack");
+  const isSound = (entry: ManifestEntry) => isEntry(entry, pack);
+  return { head, entries: lines.map((line) => parseLine(line, "list", isSound)), trailer };
+}
+
+/**
+ * The manifest of the pack at a key of `packKey`, without reading or thawing its files. If it is only
+ * inside a cold pack, the failure is `cold` or `thawing`: it is unknown, not missing.
+ */
+export async function readManifest(target: Target, packAt: string): Promise<Manifest> {
+  const pack = packOfKey(packAt)!, apart = manifestKey(pack);
+  const isApart = async () => (await Array.fromAsync(target.list(apart))).length > 0;
+  if (target.media !== undefined) return manifestIn(target, await isApart() ? apart : packAt, pack);
+  try {
+    return await manifestIn(target, target.isCold ? apart : packAt, pack);
+  } catch (e) {
+    // The pack may have been stored while the target's `cold` was set otherwise.
+    if (target.isCold && isTargetFailure(e, "missing")) return manifestIn(target, packAt, pack);
+    if (isColdFailure(e) && await isApart()) return manifestIn(target, apart, pack);
+    throw e;
+  }
+}
+
+async function manifestIn(target: Target, key: string, pack: string): Promise<Manifest> {
+  const read = (range: Range) => readRange(target, key, range);
+  return parseManifest(await manifestBytes(await target.sizeOf(key), read), pack);
+}
+
+/** Returns the unchecked bytes of the manifest at the end of an object of `size` bytes. */
+export async function manifestBytes(size: number, read: (range: Range) => Promise<Uint8Array>) {
+  const tailAt = Math.max(0, size - TAIL_BYTES);
+  const { trailer, from, to } = trailerIn(await read({ offset: tailAt, length: size - tailAt }));
+  const offset = Math.max(0, tailAt + from - trailer.length);
+  return await read({ offset, length: tailAt + to - offset });
+}

@@ -1,0 +1,192 @@
+/** Headers of pax tar files, with names that are any bytes. Libraries take only UTF-8. */
+
+import { Buffer } from "node:buffer";
+import { bytesOfText } from "../../../format/text.ts";
+import type { Time } from "../../../fs/live/volume.ts";
+import { DamageError } from "../../base/errors.ts";
+
+export const TAR_BLOCK = 512;
+/** bsdtar refuses an extended header of more. */
+export const MAX_PAX_BYTES = 1 << 20;
+export const TYPE_FILE = "0", TYPE_LINK = "1", TYPE_PAX = "x";
+/** Packs have none of these, but an export has. */
+export const TYPE_SYMLINK = "2", TYPE_CHARACTER = "3", TYPE_BLOCK = "4", TYPE_DIRECTORY = "5";
+export const TYPE_FIFO = "6";
+
+const NAME_BYTES = 100;
+const MODE = 100, UID = 108, GID = 116, SIZE = 124, MTIME = 136, SUM = 148, TYPE = 156;
+const LINK_NAME = 157, MAGIC = 257, MAJOR = 329, MINOR = 337;
+/** The rest of our headers is zeros. */
+const USED_BYTES = 345;
+const MAX_ID = 8 ** 7, MAX_NUMBER = 8 ** 11;
+const NOT_ASCII = /[^ -~]/;
+
+export interface Member {
+  readonly path: string;
+  readonly mode: number;
+  readonly uid: number;
+  readonly gid: number;
+  readonly mtime: Time;
+  /** Bytes that follow the header. */
+  readonly size: number;
+  /** Of what is neither a regular file nor a hard link. */
+  readonly type?: string | undefined;
+  readonly device?: { readonly major: number; readonly minor: number } | undefined;
+  /** Makes it a hard link to that member, unless it is a symbolic link. */
+  readonly linkTo?: string | undefined;
+  /** Makes it a sparse file (GNU 1.0) of that size. */
+  readonly sparseSize?: number | undefined;
+  readonly xattrs?: readonly (readonly [string, string])[] | undefined;
+  /** Further records of the extended header. */
+  readonly records?: readonly (readonly [key: string, value: string])[] | undefined;
+  /** The fraction of `mtime` is kept even if nothing else needs an extended header. */
+  readonly isExact?: true;
+  /** Lines that are to end where the extended header does, with its last block. */
+  readonly table?: string | undefined;
+  /** Marks it as a list of parts (names.ts), which is no file's data. */
+  readonly isList?: true;
+}
+
+export const paddingOf = (size: number): number => (TAR_BLOCK - size % TAR_BLOCK) % TAR_BLOCK;
+
+/** One character for each byte. */
+const latin1Of = (text: string): string =>
+  NOT_ASCII.test(text) ? Buffer.from(bytesOfText(text)).toString("latin1") : text;
+
+/** Its length counts itself. */
+function paxRecord(key: string, value: string): string {
+  const rest = ` ${latin1Of(key)}=${latin1Of(value)}\n`;
+  return `${withDigits(rest.length)}${rest}`;
+}
+
+/** A record's length counts its own digits. */
+function withDigits(length: number): number {
+  const guess = length + `${length}`.length;
+  return length + `${guess}`.length;
+}
+
+function decimalOf({ sec, nsec }: Time): string {
+  if (nsec === 0) return `${sec}`;
+  const [whole, part] = sec < 0 ? [`-${-sec - 1}`, 1e9 - nsec] : [sec, nsec];
+  return `${whole}.${`${part}`.padStart(9, "0")}`;
+}
+
+const fitsName = (name: string): boolean => name.length <= NAME_BYTES && !NOT_ASCII.test(name);
+const fits = (n: number, limit: number): boolean => n >= 0 && n < limit;
+
+/** What the fixed fields cannot hold. */
+function paxRecords(m: Member): string {
+  const { path, linkTo = "", mtime } = m;
+  let text = m.isList ? LIST : "";
+  if (!path.isWellFormed() || !linkTo.isWellFormed()) text += paxRecord("hdrcharset", "BINARY");
+  if (m.sparseSize !== undefined) {
+    text += paxRecord("GNU.sparse.major", "1") + paxRecord("GNU.sparse.minor", "0") +
+      paxRecord("GNU.sparse.name", path) + paxRecord("GNU.sparse.realsize", `${m.sparseSize}`);
+  } else if (!fitsName(path)) text += paxRecord("path", path);
+  if (!fitsName(linkTo)) text += paxRecord("linkpath", linkTo);
+  if (!fits(m.uid, MAX_ID)) text += paxRecord("uid", `${m.uid}`);
+  if (!fits(m.gid, MAX_ID)) text += paxRecord("gid", `${m.gid}`);
+  if (!fits(m.size, MAX_NUMBER)) text += paxRecord("size", `${m.size}`);
+  for (const [key, value] of m.records ?? []) text += paxRecord(key, value);
+  for (const [name, value] of m.xattrs ?? []) {
+    text += paxRecord(`SCHILY.xattr.${name.replace(/[%=]/g, encodeURIComponent)}`, value);
+  }
+  // A fraction of a second is not worth 1 KiB for every file: manifest and catalog have it.
+  const isExtended = text !== "" || m.table !== undefined || m.isExact;
+  if ((mtime.nsec !== 0 && isExtended) || !fits(mtime.sec, MAX_NUMBER)) {
+    text += paxRecord("mtime", decimalOf(mtime));
+  }
+  return m.table === undefined ? text : text + commentToEnd(m.table, text.length);
+}
+
+/** A comment, which every tar ignores. Blanks in front make it end with a block, after `used` bytes. */
+function commentToEnd(lines: string, used: number): string {
+  const record = (blanks: number) => paxRecord("comment", " ".repeat(blanks) + lines.slice(0, -1));
+  const bare = record(0), rest = bare.length - bare.indexOf(" ");
+  let blanks = paddingOf(used + bare.length);
+  // The blanks can give the record's length a further digit.
+  while (paddingOf(used + withDigits(rest + blanks)) > 0) blanks++;
+  return record(blanks);
+}
+
+function putText(to: Uint8Array, at: number, latin1: string, most = latin1.length): void {
+  for (let i = Math.min(latin1.length, most) - 1; i >= 0; i--) to[at + i] = latin1.charCodeAt(i);
+}
+
+/** 0 for what does not fit: an extended header has it then. */
+function putOctal(to: Uint8Array, at: number, digits: number, value: number): void {
+  let rest = fits(value, digits === 11 ? MAX_NUMBER : MAX_ID) ? value : 0;
+  for (let i = digits - 1; i >= 0; i--, rest = Math.floor(rest / 8)) to[at + i] = 0x30 | rest & 7;
+}
+
+/** With blanks in the place of the sum itself. */
+function sumOf(bytes: Uint8Array, at: number): number {
+  let sum = 8 * 0x20;
+  for (let i = at; i < at + SUM; i++) sum += bytes[i];
+  for (let i = at + TYPE; i < at + USED_BYTES; i++) sum += bytes[i];
+  return sum;
+}
+
+function putBlock(to: Uint8Array, at: number, m: Member, name: string, type: string, size: number) {
+  putText(to, at, name, NAME_BYTES);
+  putOctal(to, at + MODE, 7, m.mode & 0o7777);
+  putOctal(to, at + UID, 7, m.uid);
+  putOctal(to, at + GID, 7, m.gid);
+  putOctal(to, at + SIZE, 11, size);
+  putOctal(to, at + MTIME, 11, m.mtime.sec);
+  putText(to, at + TYPE, type);
+  if (type === TYPE_LINK || type === TYPE_SYMLINK) {
+    putText(to, at + LINK_NAME, shortName(m.linkTo!));
+  }
+  if (type === TYPE_CHARACTER || type === TYPE_BLOCK) {
+    putOctal(to, at + MAJOR, 7, m.device!.major);
+    putOctal(to, at + MINOR, 7, m.device!.minor);
+  }
+  putText(to, at + MAGIC, "ustar\x0000");
+  putOctal(to, at + SUM, 6, sumOf(to, at));
+  to[at + SUM + 7] = 0x20;
+}
+
+/** For the fixed field. Cut behind a slash it would mean a directory. */
+const shortName = (path: string): string =>
+  fitsName(path) ? path : path.slice(0, NAME_BYTES).replace(/[^ -~]|\/$/g, "_");
+
+/** All that precedes a member's bytes. */
+export function headerOf(m: Member): Uint8Array {
+  const pax = paxRecords(m), at = pax === "" ? 0 : TAR_BLOCK + pax.length + paddingOf(pax.length);
+  const bytes = Buffer.allocUnsafe(at + TAR_BLOCK).fill(0);
+  if (at > 0) putBlock(bytes, 0, m, "PaxHeader", TYPE_PAX, pax.length);
+  putText(bytes, TAR_BLOCK, pax);
+  const name = shortName(m.sparseSize === undefined ? m.path : `GNUSparseFile.0/${m.path}`);
+  putBlock(bytes, at, m, name, m.type ?? (m.linkTo === undefined ? TYPE_FILE : TYPE_LINK), m.size);
+  return bytes;
+}
+
+function octalAt(block: Uint8Array, at: number, digits: number): number {
+  let value = 0;
+  for (let i = at; i < at + digits; i++) value = value * 8 + (block[i] & 7);
+  return value;
+}
+
+/** The fields that a reader of packs needs; `at` is for the error. */
+export function parseHeader(block: Uint8Array, at: number): { type: string; size: number } {
+  if (octalAt(block, SUM, 6) !== sumOf(block, 0)) throw new DamageError(`no header at byte ${at}`);
+  return { type: String.fromCharCode(block[TYPE]), size: octalAt(block, SIZE, 11) };
+}
+
+/** Whether the bytes begin with that ASCII text, as a header does with its name. */
+export function beginsWith(bytes: Uint8Array, text: string): boolean {
+  for (let i = 0; i < text.length; i++) if (bytes[i] !== text.charCodeAt(i)) return false;
+  return true;
+}
+
+const SPARSE = paxRecord("GNU.sparse.major", "1");
+const BINARY_SPARSE = paxRecord("hdrcharset", "BINARY") + SPARSE;
+
+/** Of an extended header of ours. */
+export const announcesSparse = (pax: Uint8Array): boolean =>
+  beginsWith(pax, SPARSE) || beginsWith(pax, BINARY_SPARSE);
+
+const LIST = paxRecord("comment", "scoutfs parts");
+
+export const announcesList = (pax: Uint8Array): boolean => beginsWith(pax, LIST);

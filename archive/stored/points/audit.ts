@@ -1,0 +1,97 @@
+/**
+ * The audit of the catalog: a census in small steps, which goes on where it stopped. It finds what no
+ * walk shows, such as the work of `fsck -y`. It stores only the inodes on which volume and index
+ * differ, as suspects that the next point asks the volume about.
+ */
+
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Position } from "../../../fs/live/volume.ts";
+import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
+import type { CatalogIndex } from "../index/catalog_index.ts";
+import { AliveInodes } from "../index/inodes.ts";
+import { KeptIndex } from "../index/open.ts";
+import type { Archive } from "../state/home.ts";
+import type { AuditCursor } from "../state/home_values.ts";
+import { FOREVER, PINS, START } from "../state/queues.ts";
+
+/** Each is about a tenth of a second. A page has the bits of 4,096 inodes. */
+const WALKED_PER_STEP = 100_000, PAGES_PER_STEP = 2;
+/** With the findings of one more step, their numbers must fit into one attribute. */
+const MOST_SUSPECTS = 3000;
+const BATCH = 1024;
+
+interface Step {
+  readonly suspects: readonly number[];
+  readonly next: AuditCursor["next"];
+}
+
+/** Inodes that exist, and that the catalog lacks. Those that changed after `lastSeq` get a record anyway. */
+async function findUnrecorded(
+  { volume, home }: Archive,
+  index: CatalogIndex,
+  from: Position,
+  lastSeq: number,
+): Promise<Step> {
+  const alive = new AliveInodes(index.inodes, index.state.last!.eraNr), suspects: number[] = [];
+  let walked = 0;
+  for await (const entries of volume.walk("meta_seq", from, lastSeq)) {
+    for (const { ino } of entries) if (!alive.has(ino) && ino !== home.stateIno) suspects.push(ino);
+    const { seq, ino } = entries.at(-1)!;
+    if ((walked += entries.length) >= WALKED_PER_STEP || suspects.length > 0) {
+      return { suspects, next: { seq, ino: ino + 1 } };
+    }
+  }
+  return { suspects, next: { ino: 0 } };
+}
+
+/** Inodes that the catalog has, and that do not exist. */
+async function findDeleted({ volume }: Archive, index: CatalogIndex, from: number): Promise<Step> {
+  const page = InodeSet.pageOf(from), { eraNr } = index.state.last!, suspects: number[] = [];
+  const inodes = index.inodes.aliveIn(eraNr, page, PAGES_PER_STEP);
+  let last: number | null = null;
+  for (const batch of batchesOf(Iterator.from(inodes).filter((ino) => ino >= from), BATCH)) {
+    for (const [i, info] of (await volume.describe(batch)).entries()) {
+      if (info instanceof FsError && info.errno === ENOENT) suspects.push(batch[i]);
+    }
+    last = batch.at(-1)!;
+    if (suspects.length > 0) break;
+  }
+  return { suspects, next: last === null ? null : { ino: last + 1 } };
+}
+
+/** Older versions leave pins out of their records. */
+async function findUnrecordedPins({ volume }: Archive, index: CatalogIndex): Promise<Step> {
+  const suspects: number[] = [];
+  for await (const entries of PINS.walk(volume, FOREVER)) {
+    for (const { ino, seq } of entries) {
+      const xattrs = index.inodes.recordAt(index.state.last!, ino)?.record.xattrs;
+      if (xattrs?.every(([name]) => name !== PINS.entry(seq)[0])) suspects.push(ino);
+      if (suspects.length === BATCH) return { suspects, next: null };
+    }
+  }
+  return { suspects, next: START };
+}
+
+/** Takes one step if an audit is due or under way. Returns whether it did. */
+export async function auditCatalog(archive: Archive): Promise<boolean> {
+  const { home, clock, policy } = archive, now = clock.now(), era = (await home.get("era"))!;
+  const { began, next: from } = await home.get("catalog.audit") ?? { began: era, next: null };
+  if (from === null && Math.abs(now - began) < policy.audit.everyMs) return false;
+  const suspects = await home.get("catalog.suspects") ?? [];
+  if (suspects.length > MOST_SUSPECTS - BATCH) return false;
+  using kept = new KeptIndex(archive, archive.id);
+  const step = await kept.repairing(async () => {
+    if (!kept.freeze() || kept.index.state.last?.era !== era) return null;
+    if (from === null) return await findUnrecordedPins(archive, kept.index);
+    return "seq" in from
+      ? await findUnrecorded(archive, kept.index, from, kept.index.state.last.seq)
+      : await findDeleted(archive, kept.index, from.ino);
+  });
+  if (step === null) return false;
+  if (step.suspects.length > 0) await home.set("catalog.suspects", [...suspects, ...step.suspects]);
+  // The audit begins when few pins are left to record.
+  if (from === null && step.next === null) return false;
+  await home.set("catalog.audit", { began: from === null ? now : began, next: step.next });
+  return true;
+}

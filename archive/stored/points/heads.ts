@@ -1,0 +1,233 @@
+/**
+ * Copies points between targets, for a drain or in place of those whose heads are lost.
+ *
+ * Invariant: mending removes and overwrites nothing, and voids a head only when its point is back.
+ */
+
+import type { ArchiveEnv } from "../../base/env.ts";
+import { isTargetFailure, survivable } from "../../base/errors.ts";
+import type { Target } from "../../base/target.ts";
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import { type PointHead, segmentKey } from "../catalog/documents.ts";
+import { baseFor, merge, segmentKeys, storeHead } from "../catalog/merge.ts";
+import {
+  encodeDocument,
+  encodeSegment,
+  hasObject,
+  isLost,
+  nullIfLost,
+  readSegment,
+  type Segment,
+  storeVerified,
+} from "../catalog/objects.ts";
+import {
+  BASES,
+  comparePoints,
+  lostHeads,
+  lostLinks,
+  MOVED_POINTS,
+  nextSlot,
+  readShelf,
+  type Shelf,
+  type Shelved,
+  supersedes,
+  voidKey,
+} from "../catalog/shelf.ts";
+
+/** The points of `from` that `to` has no equal of. */
+export function missingPoints(from: Shelf, to: Shelf): Shelved[] {
+  const had = new Set(to.live.map(({ head }) => head.id));
+  return from.live.filter(({ head }) =>
+    !had.has(head.id) && !supersedes(to.base, { key: "", head })
+  );
+}
+
+/** Those of the ids that no point on the shelf has. */
+export const lacking = ({ live }: Shelf, ids: readonly string[]): string[] =>
+  ids.filter((id) => !live.some(({ head }) => head.id === id));
+
+/**
+ * `points`: some of `from`, in their order. One that is lost is left out with those that add to it,
+ * and its error is thrown when the others are copied.
+ */
+export async function copyPoints(env: ArchiveEnv, from: Shelf, points: Shelved[], to: Shelf) {
+  const all = [...to.live, ...points].map(({ head }) => head).sort(comparePoints);
+  const left = new Set<string | undefined>();
+  let loss: unknown;
+  for (const { head } of points) {
+    if (left.has(head.previous?.id)) {
+      left.add(head.id);
+      continue;
+    }
+    const addsTo = [...from.live, from.base].find((p) => p && p.head.id === head.previous?.id)
+      ?.head;
+    const isMerged = addsTo && supersedes(to.base, { key: "", head: addsTo });
+    // It adds to any later state just as well, and no point between the two could be merged.
+    const last = all.findLast((other) =>
+      other.era === head.era && comparePoints(other, head) < 0 && !left.has(other.id)
+    );
+    const isThere = isMerged || all.some(({ id }) => id === head.previous?.id);
+    const id = isThere && (last ?? to.base?.head)?.id;
+    const previous = id ? { nr: 0, id } : head.previous;
+    await copyPoint(env, from, { ...head, previous }, to).catch((e) => {
+      if (!isLost(e)) throw e;
+      loss ??= e;
+      left.add(head.id);
+    });
+  }
+  if (left.size > 0) throw loss;
+}
+
+async function copyPoint(env: ArchiveEnv, from: Shelf, head: PointHead, to: Shelf): Promise<void> {
+  const nextKey = segmentKeys(env, head.id);
+  const copied = async (segments: readonly Segment[]) => {
+    const copies: Segment[] = [];
+    for (const segment of segments) {
+      // A target that has lost the head may still have the segment.
+      const plain = await readSegment(from.target, segment).catch(async (e) =>
+        isLost(e) && await readSegment(to.target, segment).catch(nullIfLost) || Promise.reject(e)
+      );
+      const [copy, bytes] = encodeSegment(nextKey(), plain);
+      await storeVerified(to.target, copy.key, bytes);
+      copies.push(copy);
+    }
+    return copies;
+  };
+  await storeHead(to.target, nextSlot(to, MOVED_POINTS, head).key, {
+    ...head,
+    records: await copied(head.records),
+    inodes: await copied(head.inodes),
+    merged: undefined,
+  });
+}
+
+export async function markVoid(archive: Archive, { target }: Shelf, nr: number) {
+  await requireOwned(archive, target.name);
+  await storeVoidMark(archive, target, nr);
+}
+
+export async function storeVoidMark(archive: Archive, target: Target, nr: number): Promise<void> {
+  await storeVerified(target, voidKey(nr), encodeDocument({ time: archive.clock.now() })).catch(
+    (e) => {
+      if (!isTargetFailure(e, "exists")) throw e;
+    },
+  );
+}
+
+/** Whether the point was written to this target. Copies and bases have other numbers of segments. */
+async function wasWrittenTo({ target, live }: Shelf, { id }: PointHead): Promise<boolean> {
+  return live.some(({ nr, head }) => nr !== undefined && head.previous?.id === id) ||
+    await hasObject(target, segmentKey(id, 0));
+}
+
+/** The point of `from` that is to replace a lost base: the same, or the base that it was merged into. */
+function standIn(from: Shelf, to: Shelf): Shelved | undefined {
+  const order = lostHeads(to, null).findLast(({ key }) => key.startsWith(BASES))?.order;
+  const base = from.live.find((point) => point === from.base);
+  if (order !== undefined) {
+    return from.live.find(({ head }) => head.id === order.id) ??
+      (base && comparePoints(order, base.head) < 0 ? base : undefined);
+  }
+  const lost = lostLinks(to, null);
+  const isBroken = ({ head }: Shelved) =>
+    lost.includes(head.previous?.id ?? "") &&
+    (head.previous!.id === base!.head.id || comparePoints(head, base!.head) <= 0);
+  return base && !supersedes(to.base, { key: "", head: base.head }) && to.live.some(isBroken)
+    ? base
+    : undefined;
+}
+
+/** It also supersedes the point's own numbered head, which only the next one tells of. */
+function standInSlot(to: Shelf, point: Shelved): Shelved {
+  const base = baseFor(to, point);
+  const next = to.live.find(({ nr, head }) =>
+    nr !== undefined && head.previous?.id === point.head.id
+  );
+  const upTo = Math.max(base.head.merged!.upTo, next?.head.previous?.nr ?? 0);
+  return { ...base, head: { ...base.head, merged: { upTo } } };
+}
+
+/** Returns how many points it copied. */
+async function copyLost(archive: Archive, from: Shelf, to: Shelf, tips: readonly string[]) {
+  const { target } = to, base = standIn(from, to);
+  await requireOwned(archive, target.name);
+  if (base !== undefined) {
+    await merge(archive, from, base, standInSlot(to, base), target);
+    to = await readShelf(target, archive.id);
+  }
+  const wanted = new Set([
+    ...tips,
+    ...lostLinks(to, null),
+    ...lostHeads(to, null).map(({ order }) => order?.id),
+  ]);
+  const lost: Shelved[] = [];
+  for (const point of missingPoints(from, to).reverse()) {
+    if (!wanted.has(point.head.id) && !await wasWrittenTo(to, point.head)) continue;
+    wanted.add(point.head.previous?.id);
+    lost.unshift(point);
+  }
+  await copyPoints(archive, from, lost, to);
+  return lost.length + Number(base !== undefined);
+}
+
+/** A damaged head does not tell its point: as many must be back between its neighbours as are lost. */
+async function voidReplaced(archive: Archive, shelf: Shelf): Promise<void> {
+  const numbered = shelf.live.filter(({ nr }) => nr !== undefined);
+  const damaged = lostHeads(shelf, null).filter(({ nr, error }) =>
+    nr !== undefined && isLost(error)
+  );
+  for (const [next, slots] of Map.groupBy(damaged, ({ nr }) => numbered.find((p) => p.nr! > nr!))) {
+    if (next === undefined) continue;
+    const before = numbered.findLast(({ nr }) => nr! < slots[0].nr!), back = new Set<string>();
+    const first = before === undefined ? 0 : shelf.live.indexOf(before) + 1;
+    for (const { key, head } of shelf.live.slice(first, shelf.live.indexOf(next))) {
+      if (key.startsWith(MOVED_POINTS) && await wasWrittenTo(shelf, head)) back.add(head.id);
+    }
+    // Earlier repairs in this gap have used some of them up.
+    const voided = [...shelf.voided].filter((nr) => nr > (before?.nr ?? 0) && nr < next.nr!);
+    if (back.size < slots.length + voided.length) continue;
+    for (const { nr } of slots) await markVoid(archive, shelf, nr!);
+  }
+}
+
+/**
+ * Returns how many points it copied. `tips`: ids that the target should have. Fails where another
+ * try may repair more, so that nobody gives those points up.
+ */
+export async function mendHeads(
+  archive: Archive,
+  name: string,
+  tips: readonly string[],
+): Promise<number> {
+  const target = archive.targets.get(name)!;
+  let shelf = await readShelf(target, archive.id), copied = 0, hindrance: unknown = null;
+  const isWhole = () =>
+    lostHeads(shelf, null).every(({ error }) => !isLost(error)) &&
+    lostLinks(shelf, null).length === 0 &&
+    lacking(shelf, tips).length === 0;
+  for (const other of archive.targets.values()) {
+    if (other === target || isWhole()) continue;
+    try {
+      // One that is unmounted, now or meanwhile, seems to lack the points too.
+      await requireOwned(archive, other.name);
+      copied += await readShelf(other, archive.id)
+        .then((from) => copyLost(archive, from, shelf, tips))
+        .finally(() => requireOwned(archive, other.name));
+    } catch (e) {
+      if (!isLost(e)) hindrance = e;
+      archive.monitor.log(
+        `warning: cannot copy restore points from ${other.name} to ${name}: ${
+          survivable(e).message
+        }`,
+      );
+    }
+    await voidReplaced(archive, await readShelf(target, archive.id));
+    shelf = await readShelf(target, archive.id);
+  }
+  if (copied > 0) {
+    archive.monitor.log(`copied restore points to ${name} in place of lost ones: ${copied}`);
+  }
+  if (hindrance !== null && !isWhole()) throw hindrance;
+  return copied;
+}

@@ -1,0 +1,66 @@
+/** The keeper's use of its host's index: it follows the points, and is the baseline of the next one. */
+
+import { survivable } from "../../base/errors.ts";
+import { isLost } from "../catalog/objects.ts";
+import { dequeueRecorded } from "../index/new_packs.ts";
+import { KeptIndex } from "../index/open.ts";
+import type { Archive } from "../state/home.ts";
+import { lossOn, noteLoss } from "../state/losses.ts";
+import { findSources } from "../state/sources.ts";
+import { Chain } from "./chain.ts";
+
+/** A point waits for so many segments and points to be indexed. With more it does without the index. */
+const MOST_STEPS_BEFORE_POINT = 500;
+
+/** The ids of the newest points on the catalog targets. */
+export async function tipsOf(archive: Archive): Promise<Set<string>> {
+  const tips = await Promise.all(
+    archive.policy.catalog.targets.map((n) => Chain.tipOf(archive, n)),
+  );
+  return new Set(tips.filter((tip) => tip !== null));
+}
+
+/**
+ * Freezes the index, and returns whether its newest point is `id`. It catches up if that is quick.
+ * `mayBeBehind`: the targets may have a later point, so they are asked even if the index has this one.
+ */
+export async function freezeAt(archive: Archive, kept: KeptIndex, id: string, mayBeBehind = false) {
+  const isThere = () => kept.freeze() && kept.index.state.last?.id === id;
+  if (isThere() && !mayBeBehind) return true;
+  if (!kept.index.state.isComplete) return false;
+  const findings = await kept.tryUpdate(await findSources(archive), MOST_STEPS_BEFORE_POINT);
+  return (findings !== null || !mayBeBehind) && isThere();
+}
+
+/**
+ * Brings the index up to the newest point, which can take hours on a host that has none. Returns why it
+ * could not, which it has logged: the archive works without an index, only more slowly.
+ */
+export async function followPoints(archive: Archive): Promise<Error | null> {
+  const tips = await tipsOf(archive);
+  if (tips.size === 0) return null;
+  using kept = new KeptIndex(archive, archive.id);
+  try {
+    await kept.repairing(async () => {
+      const isCurrent = kept.freeze() && tips.size === 1 &&
+        tips.has(kept.index.state.last?.id ?? "");
+      if (!isCurrent) await kept.update(await findSources(archive));
+      await dequeueRecorded(archive.volume, kept.index);
+    });
+    return null;
+  } catch (e) {
+    archive.monitor.log(`warning: the catalog is not indexed: ${survivable(e).message}`);
+    if (isLost(e)) await askForRepair(archive, (e as Error).message).catch(survivable);
+    return e as Error;
+  }
+}
+
+/** Once for each damage: a repair reads the whole catalog, and leaves a point that has expired as it is. */
+async function askForRepair(archive: Archive, reason: string): Promise<void> {
+  const { home, policy } = archive;
+  if (await home.get("index.loss") === reason) return;
+  for (const name of policy.catalog.targets) {
+    if (await lossOn(archive, name) === null) await noteLoss(archive, name, { reason, triedAt: 0 });
+  }
+  await home.set("index.loss", reason);
+}

@@ -1,0 +1,403 @@
+/**
+ * Writes a point: one walk of meta_seq, from the cursor of the chain that is furthest behind, whose
+ * segments go to all catalog targets.
+ *
+ * Invariants:
+ * - A head is stored after its segments were read back and all that they show was committed.
+ * - An inode counts as deleted only when the volume says so: walks leave out what is being changed.
+ * - A point that has no baseline (baseline.ts) tells of deletions only by a census.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { textOfBytes } from "../../../format/text.ts";
+import type { InodeInfo, Position } from "../../../fs/live/volume.ts";
+import { loadedAhead } from "../../base/ahead.ts";
+import { newId } from "../../base/env.ts";
+import { isTargetFailure, survivable } from "../../base/errors.ts";
+import { followClock, SKEW_MS } from "../state/clock.ts";
+import type { Archive } from "../state/home.ts";
+import { replacingInodes } from "../state/name_notes.ts";
+import { CHANGING, FOREVER, START } from "../state/queues.ts";
+import { isAccountedFor } from "../state/unread.ts";
+import { IndexError } from "../../base/database.ts";
+import { KeptIndex } from "../index/open.ts";
+import { Baseline } from "./baseline.ts";
+import { Chain } from "./chain.ts";
+import { requireRoomInHead, segmentKey } from "../catalog/documents.ts";
+import { Fence, Overtaken } from "./fence.ts";
+import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
+import { encodeSegment, type Segment, storeVerified } from "../catalog/objects.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import { freezeAt } from "./indexing.ts";
+import { Recorder } from "./recorder.ts";
+
+export interface PointOptions {
+  /** Gets each batch of the walk. An inode can come more than once. */
+  readonly onInodes?: ((infos: InodeInfo[]) => Promise<void>) | undefined;
+  /** Whether to walk all inodes. Without it: when deletions would be missed, and that is cheap or due. */
+  readonly census?: boolean | undefined;
+  /** Ends all points that are being written (fence.ts). This one is written even without changes. */
+  readonly fences?: boolean | undefined;
+}
+
+export interface PointResult {
+  readonly time: number;
+  /** False: nothing had changed. */
+  readonly isWritten: boolean;
+  /** The catalog targets that are current. The others have an alert. */
+  readonly targets: readonly string[];
+}
+
+const CHEAP_CENSUS_INODES = 20_000;
+/** A census gets a tenth of the time at most. */
+const CENSUS_PAUSE = 9;
+const BATCH = 1024;
+const MOST_TRIES = 8, PAUSE_MS = 200;
+
+const subjectOf = (name: string): string => `catalog on ${name}`;
+
+/** When the catalog was last known to be current on some target. */
+export const newestPointTime = (archive: Archive): Promise<number | null> =>
+  archive.home.get("catalog.time");
+
+/**
+ * Fails if no target takes the point. The lock holds on this host only, and one for all nodes would
+ * let a frozen keeper stop the catalog: who loses a number to another node writes the point again.
+ */
+export async function writePoint(
+  archive: Archive,
+  options: PointOptions = {},
+): Promise<PointResult> {
+  using _lock = await archive.spool.lock("catalog");
+  if (options.fences) await Fence.raise(archive);
+  for (let tries = 1, usesIndex = true;; tries++) {
+    using kept = usesIndex ? new KeptIndex(archive, archive.id) : null;
+    try {
+      const write = () => new PointWriter(archive, options, kept).write(tries < MOST_TRIES);
+      return await (kept === null ? write() : kept.repairing(write));
+    } catch (e) {
+      if (e instanceof IndexError) usesIndex = false;
+      else if (!(e instanceof Overtaken)) throw e;
+    }
+    await archive.clock.sleep(archive.random.u32() % (tries * PAUSE_MS));
+  }
+}
+
+/**
+ * Gives `take` the records that a point with a census would have, and stores nothing. Returns the
+ * inodes that cannot be read.
+ */
+export async function rehearsePoint(
+  archive: Archive,
+  take: (record: InodeRecord) => void,
+): Promise<number[]> {
+  using _lock = await archive.spool.lock("catalog");
+  return await new PointWriter(archive, { census: true }, null, take).rehearse();
+}
+
+/**
+ * Reads the whole chain on a catalog target. False if there is none or it is damaged: the next point
+ * there is then a base.
+ */
+export async function verifyCatalog(archive: Archive, name: string): Promise<boolean> {
+  using _lock = await archive.spool.lock("catalog");
+  const chain = await Chain.open(archive, name);
+  await chain.verify();
+  return chain.tip !== null;
+}
+
+class PointWriter {
+  readonly #id: string;
+  /** The targets that have not failed. */
+  readonly #names: Set<string>;
+  readonly #chains = new Map<string, Chain>();
+  #baseline: Baseline | null = null;
+  readonly #recorder: Recorder;
+  #segments = 0;
+  #mayRetry = false;
+
+  constructor(
+    private readonly archive: Archive,
+    private readonly options: PointOptions,
+    private readonly kept: KeptIndex | null,
+    /** Gets the records in place of the targets. */
+    private readonly take?: (record: InodeRecord) => void,
+  ) {
+    this.#id = newId(archive.random);
+    this.#names = new Set(archive.policy.catalog.targets);
+    this.#recorder = new Recorder(
+      archive,
+      (plain) => this.#store(plain),
+      (record, occasion) => this.#baseline?.has(record, occasion) ?? false,
+    );
+  }
+
+  async write(mayRetry: boolean): Promise<PointResult> {
+    const { home, clock, volume, monitor } = this.archive;
+    this.#mayRetry = mayRetry;
+    const began = clock.now(), newestBefore = await newestPointTime(this.archive);
+    const fence = await Fence.read(this.archive);
+    await this.#openChains();
+    await this.#findBaseline();
+    const suspects = await home.get("catalog.suspects") ?? [];
+    const partial = await home.get("partial") ?? false, time = clock.now();
+    const { known, seq, alive } = await this.#recordChanges();
+    const deleted = alive === null ? await this.#findDeleted(suspects) : null;
+    if (deleted?.isEmpty === false) await this.#recordReplacing();
+    // It would come after those with records from before: deleted files would be back, and would keep
+    // their packs for all of `keep` once more.
+    const newest = await newestPointTime(this.archive);
+    if (newest !== newestBefore && newest! > began + SKEW_MS) throw new Overtaken();
+    await this.#keepFailures();
+    const serial = await home.get("catalog.serial") ?? 0;
+    const isWritten = this.options.fences || !this.#recorder.recorded.isEmpty ||
+      alive !== null && (this.#baseline?.needsCensus || this.#hasEnded(known!, alive)) ||
+      deleted?.isEmpty === false ||
+      this.#chains.values().some((chain) => !chain.isAt(serial, partial));
+    if (isWritten) {
+      await this.#finish({ serial: serial + 1, seq, time, partial }, { alive, deleted }, fence);
+    } else if (!this.#recorder.present.isEmpty) {
+      for (const chain of this.#chains.values()) await chain.skipTo(seq);
+    }
+    if (suspects.length > 0 && (alive ?? deleted) !== null) await this.#clearSuspects(suspects);
+    await followClock(this.archive, time);
+    await home.set("catalog.time", time);
+    await volume.sync();
+    monitor.since.newestPoint = time;
+    for (const name of this.#names) monitor.clear(subjectOf(name));
+    return { time, isWritten, targets: [...this.#names] };
+  }
+
+  async rehearse(): Promise<number[]> {
+    await this.#openChains();
+    await this.#recordChanges();
+    await this.#recorder.finish();
+    return [...this.#recorder.failures.keys()];
+  }
+
+  #openChains(): Promise<void> {
+    return this.#eachTarget(async (name) => {
+      this.#chains.set(name, await Chain.open(this.archive, name));
+    });
+  }
+
+  /** There is one if the index has the newest point of each target that is to get this one. */
+  async #findBaseline(): Promise<void> {
+    const { archive, kept } = this;
+    const [tip, ...others] = new Set(this.#chains.values().map((chain) => chain.tip?.id));
+    if (kept === null || tip === undefined || others.length > 0) return;
+    // An interrupted attempt may have left a point behind the tip, with files that are deleted by now.
+    const serial = await archive.home.get("catalog.serial");
+    const mayBeBehind = this.#chains.values().some((chain) => chain.tip?.serial !== serial);
+    const isCurrent = await freezeAt(archive, kept, tip, mayBeBehind).catch((e) => {
+      // Indexing tells of it, after the point.
+      if (survivable(e) instanceof IndexError) throw e;
+    });
+    if (!isCurrent) return;
+    this.#baseline = new Baseline(kept.index, [...this.#chains.keys()]);
+  }
+
+  /** Null without a baseline. */
+  async #findDeleted(suspects: readonly number[]): Promise<InodeSet | null> {
+    const baseline = this.#baseline, recorder = this.#recorder;
+    if (baseline === null) return null;
+    const wasThere = (ino: number) => baseline.knows(ino) || recorder.recorded.has(ino);
+    const unnamed = Iterator.from(recorder.nameless).filter(wasThere);
+    return await baseline.deleted(this.archive.volume, [...suspects, ...unnamed], async (inos) => {
+      const infos = await recorder.record(inos), found = new Set(infos.map(({ ino }) => ino));
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+      return inos.filter((ino) => !found.has(ino) && !recorder.failures.has(ino) && wasThere(ino));
+    });
+  }
+
+  /** Call it after finding deletions: a name that keeps going to new inodes would be left without any. */
+  async #recordReplacing(): Promise<void> {
+    for await (const inos of replacingInodes(this.archive.volume)) {
+      const infos = await this.#recorder.record(
+        inos.filter((ino) => !this.#recorder.present.has(ino)),
+      );
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+    }
+  }
+
+  /** The audit may have added others meanwhile. */
+  async #clearSuspects(seen: readonly number[]): Promise<void> {
+    const { home } = this.archive, all = new Set(await home.get("catalog.suspects"));
+    await home.set("catalog.suspects", [...all.difference(new Set(seen))]);
+  }
+
+  /** `known` also has inodes that points since the last census have told as deleted. */
+  #hasEnded(known: InodeSet, alive: InodeSet): boolean {
+    return known.without(alive).some((ino) => this.#baseline?.knows(ino) ?? true);
+  }
+
+  async #recordChanges() {
+    const known = await this.#wantsCensus() ? await this.#knownInodes() : null;
+    // Reading them may have found a chain damaged, and its base has to have all records.
+    if (this.#cursor < 0) this.#baseline = null;
+    // The second walk finds what was being changed during the first.
+    const seq = await this.#walkAfter(await this.#walkAfter(this.#cursor));
+    await this.#recorder.record(await this.archive.home.get("catalog.failed") ?? []);
+    for await (const entries of CHANGING.walk(this.archive.volume, FOREVER)) {
+      await this.#recorder.record(entries.map(({ ino }) => ino));
+    }
+    if (known !== null) return { known, seq, alive: await this.#census(known, seq) };
+    await this.#recorder.renewDirectories(seq);
+    return { known, seq, alive: null };
+  }
+
+  /** -1: some chain needs a base. */
+  get #cursor(): number {
+    return Math.min(...this.#chains.values().map((chain) => chain.tip?.seq ?? -1));
+  }
+
+  /** Returns the new cursor. */
+  async #walkAfter(cursor: number): Promise<number> {
+    const { volume, monitor } = this.archive;
+    if (cursor < 0) await this.#recorder.record([ROOT_INO]);
+    await volume.sync();
+    const last = await volume.committedSeq();
+    if (last <= cursor) return cursor;
+    const walk = volume.walk("meta_seq", { seq: cursor + 1, ino: 0 }, last);
+    const describe = (batch: Position[]) => this.#recorder.describe(batch.map(({ ino }) => ino));
+    using phase = monitor.begin("writing a restore point", "inode");
+    for await (const [batch, described] of loadedAhead(walk, describe)) {
+      phase.count += batch.length;
+      const infos = await this.#recorder.recordDescribed(described);
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+    }
+    return last;
+  }
+
+  async #wantsCensus(): Promise<boolean> {
+    if (this.#cursor < 0) return true;
+    if (this.options.census !== undefined) return this.options.census;
+    if (this.#baseline?.needsCensus === false) return false;
+    const { home, clock, policy } = this.archive,
+      last = await home.get("catalog.census");
+    return last === null || last.inodes <= CHEAP_CENSUS_INODES ||
+      Math.abs(clock.now() - last.at) >=
+        Math.max(CENSUS_PAUSE * last.tookMs, policy.catalog.everyMs);
+  }
+
+  async #knownInodes(): Promise<InodeSet> {
+    const known = new InodeSet();
+    await this.#eachTarget(async (name) => known.addAll(await this.#chains.get(name)!.inodes()));
+    return known;
+  }
+
+  /** Returns all inodes that exist, having recorded those on which index and catalog disagree. */
+  async #census(known: InodeSet, seq: number): Promise<InodeSet> {
+    const { volume, clock, home, signal, monitor } = this.archive, recorder = this.#recorder;
+    const alive = new InodeSet(), began = clock.now();
+    using phase = monitor.begin("scanning the volume", "inode");
+    for await (const batch of volume.walk("meta_seq", START, FOREVER)) {
+      signal.throwIfAborted();
+      const unknown: number[] = [];
+      for (const { ino } of batch) {
+        if (recorder.nameless.has(ino)) continue;
+        if (known.has(ino) || recorder.present.has(ino)) alive.add(ino);
+        else unknown.push(ino);
+      }
+      const infos = await recorder.record(unknown);
+      for (const { ino } of infos) alive.add(ino);
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+      phase.count += batch.length;
+    }
+    await recorder.renewDirectories(seq);
+    // Also what this point has recorded may be deleted by now.
+    const gone = new InodeSet();
+    for (const claimed of [recorder.present, known]) {
+      const unlisted = claimed.without(alive).filter((ino) => !gone.has(ino));
+      for (const batch of batchesOf(unlisted, BATCH)) {
+        for (const { ino } of await recorder.record(batch)) alive.add(ino);
+        for (const ino of batch) if (!alive.has(ino)) gone.add(ino);
+      }
+    }
+    if (!gone.isEmpty) await this.#recordReplacing();
+    for (const ino of recorder.present.without(gone)) alive.add(ino);
+    for (const ino of recorder.failures.keys()) alive.add(ino);
+    const inodes = phase.count;
+    await home.set("catalog.census", { at: clock.now(), tookMs: clock.now() - began, inodes });
+    return alive;
+  }
+
+  /** One damaged inode must not stop the catalog: each later point tries it again. */
+  async #keepFailures(): Promise<void> {
+    const { home, monitor } = this.archive, { failures } = this.#recorder, [first] = failures;
+    if (first === undefined) monitor.clear("catalog");
+    else monitor.raise("catalog", `inode ${first[0]} is missing from the catalog: ${first[1]}`);
+    // Those that could be read now stay listed until every chain has them.
+    const before = await home.get("catalog.failed") ?? [];
+    const all = [...new Set([...failures.keys(), ...before])].slice(0, 2 * BATCH);
+    if (first !== undefined) await home.set("catalog.failed", all);
+  }
+
+  async #finish(
+    fields: { serial: number; seq: number; time: number; partial: boolean },
+    { alive, deleted }: Record<"alive" | "deleted", InodeSet | null>,
+    fence: Fence,
+  ): Promise<void> {
+    const { home, volume, policy } = this.archive, recorder = this.#recorder;
+    const records = await recorder.finish(), inodes: Segment[] = [];
+    for (const plain of (alive ?? recorder.recorded).encode()) {
+      inodes.push(await this.#store(plain));
+    }
+    const listed = inodes.length;
+    for (const plain of deleted?.encode() ?? []) inodes.push(await this.#store(plain));
+    const targets: [string, string][] = [];
+    for (const name of this.archive.targets.keys()) {
+      const id = await home.get(`target.${name}`);
+      if (id !== null && (fields.partial || await isAccountedFor(home, id))) {
+        targets.push([name, id]);
+      }
+    }
+    const era = (await home.get("era"))!, census = alive !== null;
+    // Read after the records, so that it covers every stamp among them.
+    const format = await home.format();
+    const owner = { format, archive: this.archive.id, volume: volume.fsid, era };
+    const segments = {
+      records,
+      census,
+      inodes,
+      deleted: alive ?? deleted ? inodes.length - listed : undefined,
+    };
+    const head = { ...owner, id: this.#id, ...fields, targets, ...segments };
+    await home.set("catalog.serial", fields.serial);
+    await this.#eachTarget((name) => this.#chains.get(name)!.append(head, fence));
+    if (policy.catalog.targets.every((name) => this.#names.has(name))) {
+      await home.set("catalog.failed", [...recorder.failures.keys()]);
+    }
+  }
+
+  async #store(plain: Uint8Array): Promise<Segment> {
+    requireRoomInHead(this.#segments);
+    const [segment, bytes] = encodeSegment(segmentKey(this.#id, this.#segments++), plain);
+    if (this.take !== undefined) {
+      for (const line of textOfBytes(plain).trimEnd().split("\n")) this.take(JSON.parse(line));
+      return segment;
+    }
+    await this.#eachTarget((name) =>
+      storeVerified(this.archive.targets.get(name)!, segment.key, bytes)
+    );
+    return segment;
+  }
+
+  /** A target that fails gets an alert and no more of this point. */
+  async #eachTarget(work: (name: string) => Promise<void>): Promise<void> {
+    for (const name of this.#names) {
+      try {
+        await work(name);
+      } catch (e) {
+        if (this.#mayRetry && isTargetFailure(e, "exists")) throw new Overtaken();
+        this.archive.monitor.raise(
+          subjectOf(name),
+          `cannot write a restore point: ${survivable(e).message}`,
+        );
+        this.#names.delete(name);
+        this.#chains.delete(name);
+        if (this.#names.size === 0) throw e;
+      }
+    }
+  }
+}

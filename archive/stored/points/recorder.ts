@@ -1,0 +1,154 @@
+/**
+ * Turns inodes into the segments of one point. It holds one segment and a bit for each inode.
+ *
+ * Invariant: the ancestors of a record are looked at with it, since no walk lists a busy directory.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { EIO, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { Archive } from "../state/home.ts";
+import { isDirectory } from "../state/inodes.ts";
+import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
+import { MAX_OBJECT_BYTES, type Segment } from "../catalog/objects.ts";
+import { type InodeRecord, inodeRecord } from "../catalog/record.ts";
+
+/** Their numbers must fit into one attribute. */
+const MAX_FAILURES = 1000;
+const BATCH = 1024;
+const SEGMENT_BYTES = 1 << 20;
+const MAX_BYTES_PER_CHAR = 3;
+const encoder = new TextEncoder();
+
+interface Described {
+  readonly inos: readonly number[];
+  readonly results: readonly (InodeInfo | FsError)[];
+}
+
+/** How a point has come to an inode. */
+export interface Occasion {
+  /** It has an earlier record of it. */
+  readonly isRepeated: boolean;
+}
+
+export class Recorder {
+  readonly recorded = new InodeSet();
+  /** Those that were recorded, and those whose record the targets have already. */
+  readonly present = new InodeSet();
+  /** Removed, but in the index for as long as they are in use. */
+  readonly nameless = new InodeSet();
+  /** Inodes that exist and could not be recorded, with the reason. */
+  readonly failures = new Map<number, string>();
+  readonly #directories = new InodeSet();
+  readonly #segments: Segment[] = [];
+  /** Bytes, since lines that outlive their batch make the heap grow. */
+  #buffer = new Uint8Array(0);
+  #used = 0;
+
+  constructor(
+    private readonly archive: Archive,
+    private readonly store: (plain: Uint8Array) => Promise<Segment>,
+    /** Whether the targets have the record already. */
+    private readonly isStored: (record: InodeRecord, occasion: Occasion) => boolean,
+  ) {}
+
+  /** Returns those that exist. */
+  async record(inos: readonly number[]): Promise<InodeInfo[]> {
+    return await this.recordDescribed(await this.describe(inos));
+  }
+
+  async describe(all: readonly number[]): Promise<Described> {
+    this.archive.signal.throwIfAborted();
+    // The state changes with every point, and is of no use to another volume.
+    const inos = all.filter((ino) => ino !== this.archive.home.stateIno);
+    return { inos, results: inos.length === 0 ? [] : await this.archive.volume.describe(inos) };
+  }
+
+  async recordDescribed(described: Described): Promise<InodeInfo[]> {
+    const found = await this.#add(described), orphans = new Set<number>();
+    for (let infos = found; infos.length > 0;) {
+      const parents = new Set<number>();
+      for (const { links } of infos) {
+        for (const { parent } of links) if (!this.present.has(parent)) parents.add(parent);
+      }
+      const above = await this.#add(await this.describe([...parents]));
+      // Their directory has gone since they were read, so they were moved or removed. Without a second
+      // look a restore would put them into lost+found.
+      const again = infos.filter(({ ino, links }) =>
+        !orphans.has(ino) && links.some(({ parent }) => this.nameless.has(parent))
+      ).map(({ ino }) => ino);
+      for (const ino of again) orphans.add(ino);
+      infos = [...above, ...await this.#add(await this.describe(again))];
+    }
+    return found.filter(({ ino }) => !(orphans.has(ino) && this.nameless.has(ino)));
+  }
+
+  /**
+   * Records once more the directories that have changed after the transaction `seq`. One that was closed
+   * and then filled would otherwise show its new files to all who could see the old ones.
+   */
+  async renewDirectories(seq: number): Promise<void> {
+    const seen = new InodeSet();
+    seen.addAll(this.#directories);
+    for (const batch of batchesOf(seen, BATCH)) {
+      const results = (await this.describe(batch)).results
+        .filter((info): info is InodeInfo => !(info instanceof FsError) && info.metaSeq > seq);
+      await this.recordDescribed({ inos: results.map(({ ino }) => ino), results });
+    }
+  }
+
+  async finish(): Promise<Segment[]> {
+    if (this.#used > 0) await this.#flush();
+    return this.#segments;
+  }
+
+  async #add({ inos, results }: Described): Promise<InodeInfo[]> {
+    const found: InodeInfo[] = [];
+    for (const [i, info] of results.entries()) {
+      if (info instanceof FsError) {
+        if (info.errno === ENOENT) this.nameless.add(inos[i]);
+        else this.#fail(inos[i], info.message);
+      } else if (info.links.length > 0 || info.ino === ROOT_INO) {
+        found.push(info);
+        if (isDirectory(info)) this.#directories.add(info.ino);
+        this.#keep(info.isAbridged ? await this.#describeAlone(info) : info);
+        if (this.#used >= SEGMENT_BYTES) await this.#flush();
+      } else this.nameless.add(info.ino);
+    }
+    return found;
+  }
+
+  /** It then shares the room for attributes with no other inode. */
+  async #describeAlone(info: InodeInfo): Promise<InodeInfo> {
+    const [alone] = await this.archive.volume.describe([info.ino]);
+    return alone instanceof FsError ? info : alone;
+  }
+
+  #keep(info: InodeInfo): void {
+    if (info.isAbridged) return this.#fail(info.ino, "its attributes are too large");
+    const record = inodeRecord(info);
+    if (this.isStored(record, { isRepeated: this.recorded.has(info.ino) })) {
+      return this.present.add(info.ino);
+    }
+    const line = `${JSON.stringify(record)}\n`;
+    const room = this.#used + MAX_BYTES_PER_CHAR * line.length;
+    if (room > MAX_OBJECT_BYTES) return this.#fail(info.ino, "its attributes are too large");
+    if (room > this.#buffer.length) {
+      this.#buffer = new Uint8Array(this.#buffer.buffer.transfer(2 * room));
+    }
+    this.#used += encoder.encodeInto(line, this.#buffer.subarray(this.#used)).written;
+    this.recorded.add(info.ino);
+    this.present.add(info.ino);
+  }
+
+  #fail(ino: number, why: string): void {
+    if (this.failures.set(ino, why).size <= MAX_FAILURES) return;
+    throw new FsError(EIO, `over ${MAX_FAILURES} inodes cannot be read, such as ${ino}: ${why}`);
+  }
+
+  async #flush(): Promise<void> {
+    this.#segments.push(await this.store(this.#buffer.subarray(0, this.#used)));
+    this.#used = 0;
+  }
+}

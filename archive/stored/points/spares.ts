@@ -1,0 +1,69 @@
+/**
+ * Replaces a target's damaged or missing segments with those of other targets that have the same sum.
+ *
+ * Invariant: nothing is removed or overwritten. The spares of `POINT.NR.zst` are `POINT.NR.1.zst` and
+ * so on, and go with their point.
+ */
+
+import { survivable } from "../../base/errors.ts";
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import type { Target } from "../../base/target.ts";
+import {
+  nullIfLost,
+  readCompressed,
+  type Segment,
+  sparesPrefix,
+  storeVerified,
+} from "../catalog/objects.ts";
+import { readShelf, wasMerged } from "../catalog/shelf.ts";
+import { segmentsOf } from "./kept.ts";
+
+async function segmentsOn({ id }: Archive, target: Target): Promise<Segment[]> {
+  const { live } = await readShelf(target, id);
+  return live.flatMap(({ head }) => segmentsOf(head));
+}
+
+async function lostSegments(archive: Archive, target: Target): Promise<Set<Segment>> {
+  const shelf = await readShelf(target, archive.id), lost = new Set<Segment>();
+  for (const segment of shelf.live.flatMap(({ head }) => segmentsOf(head))) {
+    archive.signal.throwIfAborted();
+    if (await readCompressed(target, segment).catch(nullIfLost) === null) lost.add(segment);
+  }
+  return lost.size > 0 && await wasMerged(shelf) ? await lostSegments(archive, target) : lost;
+}
+
+async function storeSpare(archive: Archive, target: Target, segment: Segment, bytes: Uint8Array) {
+  await requireOwned(archive, target.name);
+  const prefix = sparesPrefix(segment), taken = await Array.fromAsync(target.list(prefix));
+  let nr = 1;
+  while (taken.includes(`${prefix}${nr}.zst`)) nr++;
+  await storeVerified(target, `${prefix}${nr}.zst`, bytes);
+  archive.monitor.log(`copied ${segment.key} to ${target.name}: it was damaged or missing`);
+}
+
+/** Reads the segments of all points on the target, and counts those that were not whole. */
+export async function mendSegments(
+  archive: Archive,
+  name: string,
+  dryRun = false,
+): Promise<{ mended: number; left: number }> {
+  const target = archive.targets.get(name)!, bad = await lostSegments(archive, target);
+  const found = bad.size, away = (e: unknown) => void survivable(e);
+  for (const other of dryRun ? [] : archive.targets.values()) {
+    if (other === target || bad.size === 0) continue;
+    // By their sums: each target's bases have keys of their own.
+    const twins = Map.groupBy(await segmentsOn(archive, other).catch(away) ?? [], (s) => s.sha256);
+    for (const segment of bad) {
+      // Its head there may be lost, which leaves the key.
+      for (const twin of [...twins.get(segment.sha256) ?? [], segment]) {
+        const bytes = await readCompressed(other, twin).catch(away);
+        if (bytes === undefined) continue;
+        await storeSpare(archive, target, segment, bytes);
+        bad.delete(segment);
+        break;
+      }
+    }
+  }
+  return { mended: found - bad.size, left: bad.size };
+}

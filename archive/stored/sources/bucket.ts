@@ -1,0 +1,247 @@
+/**
+ * A bucket, or a prefix in one, as a source. An object's identity is its ETag.
+ *
+ * Invariant: each reply is checked for that ETag, since not all servers know `If-Match`.
+ */
+
+import type { S3 } from "@aws-sdk/client-s3";
+import * as v from "valibot";
+import { EINVAL, ENOENT } from "../../../format/errno.ts";
+import { S_IFDIR, S_IFREG } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { DamageError, damageFrom, SourceAwayError, TargetError } from "../../base/errors.ts";
+import type {
+  BucketSourceAddress,
+  Listed,
+  SourceFile,
+  SourceListing,
+  SourceLocation,
+} from "../../base/import_source.ts";
+import { bucketAddress, EXPECTED_BUCKET, S3 as SETTINGS } from "../../base/policy/schema.ts";
+import { Connection, isReply, mayBeOfObject, type S3Env } from "../targets/s3/connection.ts";
+import { scoped } from "../targets/scope.ts";
+import { readingAhead } from "./read_ahead.ts";
+
+const NAME = "source";
+
+function connect(address: BucketSourceAddress, env: S3Env): Connection {
+  const { success, output } = v.safeParse(SETTINGS, address);
+  if (success && bucketAddress(output).bucket !== "") return new Connection(NAME, output, env);
+  // The address may have keys in it.
+  throw new FsError(EINVAL, `the source: ${EXPECTED_BUCKET}`);
+}
+
+/** A connection speaks of targets. */
+const ofSource = ({ message }: Error): string => message.replace(`target ${NAME}`, NAME);
+
+/** For `catch`. */
+function away(e: unknown): never {
+  if (!(e instanceof TargetError)) throw e;
+  throw new SourceAwayError(ofSource(e));
+}
+
+const bare = (etag = ""): string => etag.replace(/^W\/|"/g, "");
+
+export class BucketReader implements Disposable {
+  readonly #connection: Connection;
+
+  constructor(address: BucketSourceAddress, env: S3Env) {
+    this.#connection = connect(address, env);
+  }
+
+  open(location: SourceLocation): SourceFile {
+    return {
+      async *dataRanges() {
+        yield { offset: 0, length: location.size };
+      },
+      read: readingAhead(location.size, (into, offset) => this.#read(location, into, offset)),
+      [Symbol.asyncDispose]: () => Promise.resolve(),
+    };
+  }
+
+  async #read(location: SourceLocation, into: Uint8Array, offset: number): Promise<void> {
+    if (into.length === 0) return;
+    const connection = this.#connection, { path } = location;
+    const failure = (what: string) =>
+      new DamageError(`its source ${connection.address.url}${path} ${what}`);
+    const get = () =>
+      connection.request("read", path, (s3) => this.#get(s3, location, into, offset));
+    try {
+      if (await get()) return;
+    } catch (e) {
+      if (isReply(e, "NoSuchKey")) throw failure("is gone");
+      if (isReply(e, "InvalidObjectState")) throw failure("is in cold storage: thaw it");
+      if (!isReply(e, 412, 416)) {
+        const cause = await this.#scoped(path, e, get);
+        throw cause instanceof DamageError ? damageFrom([cause], ofSource(cause)) : away(cause);
+      }
+    }
+    throw failure("has changed since the import: repeat the import to get what it has now");
+  }
+
+  /** One object that the keys may not read must not make the whole source count as away. */
+  #scoped(path: string, e: unknown, again: () => Promise<unknown>): Promise<unknown> {
+    const connection = this.#connection, { bucket: Bucket, prefix } = connection.address;
+    const firstKeys = async (wanted: string, count: number) => {
+      const { Contents = [] } = await connection
+        .request("list", wanted, (s3) => s3.listObjectsV2({ Bucket, Prefix: prefix + wanted }));
+      return Contents.filter(({ Size }) => Size).slice(0, count).map(({ Key = "" }) =>
+        Key.slice(prefix.length)
+      );
+    };
+    const firstByte = (key: string) =>
+      connection.request("read", key, async (s3) => {
+        const { Body } = await s3.getObject({ Bucket, Key: prefix + key, Range: "bytes=0-0" });
+        await Body!.transformToWebStream().cancel();
+      });
+    return scoped(
+      { firstKeys, mayBeOfObject },
+      path,
+      e,
+      (key) => key === path ? again() : firstByte(key),
+    );
+  }
+
+  /** Returns whether the object is still the same. */
+  async #get(s3: S3, { path, identity, size }: SourceLocation, into: Uint8Array, offset: number) {
+    const { bucket: Bucket, prefix } = this.#connection.address;
+    const range = `${offset}-${offset + into.length - 1}`;
+    const { Body, ETag, ContentRange, ContentLength } = await s3.getObject({
+      Bucket,
+      Key: prefix + path,
+      Range: `bytes=${range}`,
+      IfMatch: `"${identity}"`,
+    });
+    const body = Body!.transformToWebStream();
+    const [, given, total = ContentLength] = /^bytes (\d+-\d+)\/(\d+)$/.exec(ContentRange ?? "") ??
+      [];
+    const isSame = bare(ETag) === identity && Number(total) === size;
+    if (!isSame || (given ?? `0-${size - 1}`) !== range) {
+      await body.cancel();
+      if (!isSame) return false;
+      throw this.#connection.failure(`the server ignored the range that was asked of ${path}`);
+    }
+    let at = 0;
+    for await (const chunk of body) {
+      into.set(chunk, at);
+      at += chunk.length;
+    }
+    if (at < into.length) throw new Error("the reply was cut short");
+    return true;
+  }
+
+  [Symbol.dispose](): void {
+    this.#connection[Symbol.dispose]();
+  }
+}
+
+interface ListedObject extends SourceLocation {
+  readonly modifiedMs: number;
+}
+
+export class BucketListing implements SourceListing {
+  readonly name: string;
+  readonly scope: string;
+  readonly key: string;
+  readonly tops = [""];
+  readonly kind = "tree";
+  readonly #connection: Connection;
+
+  /** Fails unless the bucket can be listed, and has an object there. */
+  static async open(address: BucketSourceAddress, env: S3Env, umask: number) {
+    await using stack = new AsyncDisposableStack();
+    const listing = stack.use(new BucketListing(address, env, umask));
+    for await (const _ of listing.#objects("")) {
+      stack.move();
+      return listing;
+    }
+    throw new FsError(ENOENT, `${listing.name}: no object's key begins with this and a slash`);
+  }
+
+  /** Objects have no owner and no mode: they become root's, with what `umask` allows. */
+  private constructor(
+    readonly address: BucketSourceAddress,
+    env: S3Env,
+    private readonly umask: number,
+  ) {
+    this.#connection = connect(address, env);
+    this.name = this.scope = this.key = this.#connection.address.url.slice(0, -1);
+  }
+
+  async find(path: string): Promise<SourceLocation | null> {
+    for await (const { modifiedMs: _, ...location } of this.#objects(path)) {
+      if (location.path === path) return location;
+    }
+    return null;
+  }
+
+  traitsOf({ identity }: SourceLocation): string {
+    return identity;
+  }
+
+  async *entries(): AsyncIterable<Listed> {
+    for await (const object of this.#objects("")) {
+      if (object.path !== "") yield this.#entryOf(object);
+    }
+  }
+
+  #entryOf({ modifiedMs, ...location }: ListedObject): Listed {
+    // Consoles and s3fs mark a folder by an empty object.
+    const isFolder = location.path.endsWith("/") && location.size === 0;
+    const path = isFolder ? location.path.slice(0, -1) : location.path;
+    const where = `${this.name}/${location.path}`;
+    if (path.split("/").some((name) => /^\.{0,2}$/.test(name))) {
+      return { where, problem: "its key is no path: a part of it is empty, . or .." };
+    }
+    if (location.identity === "" && location.size > 0) {
+      return {
+        where,
+        path,
+        problem: "the server gives no ETag, by which a change would be noticed",
+      };
+    }
+    const sec = Math.floor(modifiedMs / 1000),
+      mtime = { sec, nsec: (modifiedMs - 1000 * sec) * 1e6 };
+    const mode = (isFolder ? S_IFDIR | 0o777 : S_IFREG | 0o666) & ~this.umask;
+    const fields = { mode, uid: 0, gid: 0, rdev: 0, atime: mtime, mtime, target: null, xattrs: [] };
+    return {
+      path,
+      ...fields,
+      location: isFolder ? null : location,
+      revision: isFolder ? undefined : ["", location.identity],
+    };
+  }
+
+  async *#objects(wanted: string): AsyncIterable<ListedObject> {
+    const connection = this.#connection, { bucket: Bucket, prefix } = connection.address;
+    let ContinuationToken: string | undefined;
+    for (;;) {
+      // XML cannot hold all characters of a key.
+      const input = {
+        Bucket,
+        Prefix: prefix + wanted,
+        EncodingType: "url" as const,
+        ContinuationToken,
+      };
+      const page = await connection.request("list", wanted, async (s3) => {
+        const page = await s3.listObjectsV2(input, connection.longWait(s3, "list"));
+        const next = page.NextContinuationToken;
+        if (page.IsTruncated === false || (next && next !== input.ContinuationToken)) return page;
+        throw new Error("the reply is not a whole list");
+      }).catch(away);
+      for (const { Key = "", ETag, Size: size = 0, LastModified } of page.Contents ?? []) {
+        const key = page.EncodingType === "url"
+          ? new URLSearchParams(`k=${Key.replaceAll("&", "%26")}`).get("k")!
+          : Key;
+        const modifiedMs = LastModified?.getTime() ?? 0;
+        yield { path: key.slice(prefix.length), identity: bare(ETag), size, modifiedMs };
+      }
+      if (page.IsTruncated === false) return;
+      ContinuationToken = page.NextContinuationToken;
+    }
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return Promise.resolve(this.#connection[Symbol.dispose]());
+  }
+}

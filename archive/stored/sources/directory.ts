@@ -1,0 +1,236 @@
+/**
+ * Reads the files of a directory that is a source, and the members of tar files in it.
+ *
+ * Invariants:
+ * - No symbolic link is followed, neither on the way to the directory nor below it. Its users may have
+ *   put one in the place of any name since the import.
+ * - A file's identity is checked before it is read and after each read. It has the inode number and the
+ *   ctime, which no user can set.
+ * - A server that hangs stops nothing else: each call has a deadline, and is made in another thread.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import { EACCES, EIO, ELOOP, ENOENT, ENOTDIR, ENXIO, strerror } from "../../../format/errno.ts";
+import {
+  O_DIRECTORY,
+  O_NOATIME,
+  O_NOFOLLOW,
+  O_PATH,
+  SEEK_DATA,
+  SEEK_HOLE,
+} from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { Descriptor, nullFor, openPath } from "../../../fs/live/descriptor.ts";
+import { LiveFile } from "../../../fs/live/file.ts";
+import type { Stat } from "../../../fs/live/stat.ts";
+import type { Range, Time } from "../../../fs/live/volume.ts";
+import { callInThread } from "../../../fs/sys/call_threads.ts";
+import { O_NONBLOCK } from "../../../fs/sys/libc.ts";
+import type { SystemCalls } from "../../../fs/sys/system_calls.ts";
+import { DamageError, SourceAwayError } from "../../base/errors.ts";
+import {
+  type DirectoryAddress,
+  hasSameInode,
+  type SourceFile,
+  type SourceLocation,
+  type SourceReader,
+} from "../../base/import_source.ts";
+import { together } from "../../base/together.ts";
+import { wholeBlocks } from "./holes.ts";
+import { sparseMember } from "./tar_members.ts";
+
+interface Calling {
+  readonly calls: SystemCalls;
+  readonly deadlineMs: number;
+}
+
+const IN_THREADS: Calling = { calls: callInThread, deadlineMs: 60_000 };
+/** They say something of one file. All others may be the whole filesystem's. */
+const OF_THE_FILE = [ENOENT, ENOTDIR, ELOOP, ENXIO, EACCES, EIO];
+/** Opening a FIFO that has taken a file's place must not wait. */
+export const TO_READ = O_NOFOLLOW | O_NOATIME | O_NONBLOCK;
+
+/** Directories with a call that is past its deadline. Further calls would each use up a thread. */
+const hanging = new Set<string>();
+
+export const timeText = ({ sec, nsec }: Time): string => `${sec}.${`${nsec}`.padStart(9, "0")}`;
+
+export const identityOf = ({ exactIno, size, mtime, ctime }: Stat, ino = `${exactIno}`): string =>
+  `${ino} ${size} ${timeText(mtime)} ${timeText(ctime)}`;
+
+/** The size and the mtime. */
+export const lastingPartOf = (identity: string): string =>
+  identity.split(" ").slice(1, 3).join(" ");
+
+export const addressOf = (directory: string, { exactIno, crtime }: Stat): DirectoryAddress => {
+  const ino = Number(BigInt.asIntN(64, exactIno)),
+    born = crtime.sec === 0 ? undefined : timeText(crtime);
+  return { directory, ino, exactIno: Number.isSafeInteger(ino) ? undefined : `${exactIno}`, born };
+};
+
+function callsWithDeadline(directory: string, { calls, deadlineMs }: Calling): SystemCalls {
+  const silence = () =>
+    new SourceAwayError(`source ${directory}: no reply for ${deadlineMs / 1000} s`);
+  return (name, args) => {
+    if (hanging.has(directory) && name !== "close") return Promise.reject(silence());
+    const call = calls(name, args), result = Promise.withResolvers<number>();
+    const timer = setTimeout(() => {
+      hanging.add(directory);
+      Promise.allSettled([call]).then(() => hanging.delete(directory));
+      result.reject(silence());
+    }, deadlineMs);
+    call.finally(() => clearTimeout(timer)).then(result.resolve, result.reject);
+    return result.promise;
+  };
+}
+
+export class DirectoryReader implements SourceReader {
+  /** By their absolute paths; the empty one is `/`. */
+  readonly #directories = new Map<string, Promise<Descriptor>>();
+  readonly #tarFiles = new Map<string, Promise<DirectoryFile>>();
+  readonly #root: string;
+  #mounted: Promise<void> | null = null;
+
+  constructor(
+    private readonly address: DirectoryAddress,
+    private readonly calling = IN_THREADS,
+  ) {
+    this.#root = address.directory.replace(/\/$/, "");
+  }
+
+  async open(location: SourceLocation): Promise<SourceFile> {
+    await (this.#mounted ??= this.#requireMounted());
+    const { path, identity, size, at, member } = location;
+    if (at === undefined && member === undefined) return await this.#openFile(location);
+    const key = `${identity} ${path}`;
+    if (!this.#tarFiles.has(key)) this.#tarFiles.set(key, this.#openFile(location));
+    const tar = await this.#tarFiles.get(key)!;
+    if (at === undefined) return await sparseMember(tar, location);
+    return {
+      async *dataRanges() {
+        yield { offset: 0, length: size };
+      },
+      read: (into, offset) => tar.read(into, at + offset),
+      [Symbol.asyncDispose]: () => Promise.resolve(),
+    };
+  }
+
+  async #openFile(location: SourceLocation): Promise<DirectoryFile> {
+    const path = `${this.#root}/${location.path}`;
+    await using stack = new AsyncDisposableStack();
+    const opened = await this.#openAt(path, TO_READ).catch((e) => this.#failed(path, e));
+    const file = stack.use(new DirectoryFile(new LiveFile(opened), location, this.#failed));
+    await file.requireUnchanged();
+    stack.move();
+    return file;
+  }
+
+  async #openAt(path: string, flags: number) {
+    const slash = path.lastIndexOf("/"), name = path.slice(slash + 1);
+    return await (await this.#directory(path.slice(0, slash))).openAt(name, flags, path);
+  }
+
+  #directory(path: string): Promise<Descriptor> {
+    const open = async () => {
+      const flags = O_PATH | O_DIRECTORY | O_NOFOLLOW;
+      if (path !== "") return new Descriptor(await this.#openAt(path, flags));
+      const calls = callsWithDeadline(this.address.directory, this.calling);
+      return new Descriptor({ ...await openPath("/", { flags, blocking: true }), calls });
+    };
+    if (!this.#directories.has(path)) this.#directories.set(path, open());
+    return this.#directories.get(path)!;
+  }
+
+  async #requireMounted(): Promise<void> {
+    const { directory } = this.address;
+    let why = "it is not the directory that was imported";
+    try {
+      const stat = await (await this.#directory(this.#root)).stat();
+      if (hasSameInode(this.address, addressOf(directory, stat))) return;
+    } catch (e) {
+      if (!(e instanceof FsError) || e instanceof SourceAwayError) throw e;
+      why = strerror(e.errno);
+    }
+    throw new SourceAwayError(`source ${directory}: ${why}: is it mounted?`);
+  }
+
+  /** No errno of the source gets out: callers would take ENOENT or ESTALE for the volume's. */
+  readonly #failed = async (path: string, e: unknown): Promise<never> => {
+    if (!(e instanceof FsError) || e instanceof SourceAwayError) throw e;
+    // The whole source may have gone since it was opened.
+    await using again = new DirectoryReader(this.address, this.calling);
+    await again.#requireMounted();
+    const line = `its source ${path} cannot be read: ${strerror(e.errno)}`;
+    if (!OF_THE_FILE.includes(e.errno)) throw new SourceAwayError(line);
+    const advice = "put it back and repeat the import, or remove the file from the volume";
+    throw new DamageError(e.errno === ENOENT ? `${line}: ${advice}` : line);
+  };
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    const all = [...this.#directories.values(), ...this.#tarFiles.values()];
+    await Promise.allSettled(all.map(async (one) => (await one)[Symbol.asyncDispose]()));
+  }
+}
+
+class DirectoryFile implements SourceFile {
+  constructor(
+    private readonly file: LiveFile,
+    private readonly location: SourceLocation,
+    private readonly failed: (path: string, e: unknown) => Promise<never>,
+  ) {}
+
+  readonly #fail = (e: unknown): Promise<never> => this.failed(this.file.path, e);
+
+  #changed(): DamageError {
+    const advice = "repeat the import to get what it has now";
+    return new DamageError(`its source ${this.file.path} has changed since the import: ${advice}`);
+  }
+
+  /** The members of a tar file that are read at once share a call, which begins after their reads. */
+  readonly #stat = together(async (asked: null[]) =>
+    Array<Stat>(asked.length).fill(await this.file.stat())
+  );
+
+  async requireUnchanged(): Promise<void> {
+    const stat = await this.#stat(null).catch(this.#fail);
+    // Older versions have rounded the inode number of a tar file.
+    const identities = [
+      identityOf(stat),
+      identityOf(stat, `${Number(BigInt.asIntN(64, stat.exactIno))}`),
+    ];
+    if (!identities.includes(this.location.identity)) throw this.#changed();
+  }
+
+  async read(into: Uint8Array, offset: number): Promise<void> {
+    // A call that is past its deadline may still write, so it never gets the caller's buffer.
+    const own = new Uint8Array(into.length);
+    const length = await this.file.read(own, offset).catch(this.#fail);
+    await this.requireUnchanged();
+    if (length < own.length) throw new DamageError(`its source ${this.file.path} ends too early`);
+    into.set(own);
+  }
+
+  async *dataRanges(): AsyncIterable<Range> {
+    const { size } = this.location;
+    if (size <= SM_SIZE) return yield { offset: 0, length: size };
+    yield* wholeBlocks(this.#seekData(), size);
+  }
+
+  async *#seekData(): AsyncIterable<Range> {
+    const { file } = this, { size } = this.location;
+    const seek = (from: number, whence: number) =>
+      file.call("lseek", file.fd, from, whence).catch(nullFor(ENXIO)).catch(this.#fail);
+    for (let from = 0; from < size;) {
+      const offset = await seek(from, SEEK_DATA) ?? size;
+      const end = offset >= size ? size : await seek(offset, SEEK_HOLE) ?? size;
+      // A hole is as much of the contents as data is.
+      if (offset > from || end < size) await this.requireUnchanged();
+      from = Math.max(end, offset + 1);
+      if (offset < size) yield { offset, length: Math.min(from, size) - offset };
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled([this.file.close()]);
+  }
+}

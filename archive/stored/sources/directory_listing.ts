@@ -1,0 +1,216 @@
+/**
+ * Lists a directory that is a source.
+ *
+ * Invariant: each step takes one name in a directory that is open, and follows no symbolic link. All that
+ * an entry says of an inode is read through one descriptor.
+ */
+
+import { ENODATA, ENOENT, EOPNOTSUPP, errnoText } from "../../../format/errno.ts";
+import {
+  O_DIRECTORY,
+  O_NOATIME,
+  O_NOFOLLOW,
+  O_PATH,
+  S_IFDIR,
+  S_IFLNK,
+  S_IFMT,
+  S_IFREG,
+} from "../../../format/linux.ts";
+import { textOfBytes } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { Descriptor, nullFor } from "../../../fs/live/descriptor.ts";
+import { entriesOf } from "../../../fs/live/names.ts";
+import type { Stat } from "../../../fs/live/stat.ts";
+import { SpoolError } from "../../base/errors.ts";
+import type {
+  DirectoryAddress,
+  EntryKind,
+  Listed,
+  Selection,
+  SourceEntry,
+  SourceListing,
+  SourceLocation,
+} from "../../base/import_source.ts";
+import { DirectoryDigest, keepsCtime } from "./directory_digest.ts";
+import { EntryStats } from "./entry_stats.ts";
+import { identityOf, lastingPartOf, timeText } from "./directory.ts";
+
+/** The kernel's limit for a value, and for a list of names. */
+const XATTR_BYTES = 65536;
+
+const locationOf = (path: string, stat: Stat): SourceLocation | null =>
+  (stat.mode & S_IFMT) === S_IFREG ? { path, identity: identityOf(stat), size: stat.size } : null;
+
+/** A directory that is being listed. */
+interface Level {
+  readonly path: string;
+  readonly dir: Descriptor;
+  readonly device: number;
+  readonly names: AsyncIterator<string>;
+  readonly digest: DirectoryDigest | null;
+}
+
+const ALL: Selection = { isLeftOut: () => false, namesIn: () => null };
+
+const below = (dir: string, name: string): string => dir === "" ? name : `${dir}/${name}`;
+
+const kindOf = ({ mode, links }: Stat): EntryKind =>
+  (mode & S_IFMT) === S_IFDIR ? "directory" : links > 1 ? "linked" : "single";
+
+export class DirectoryListing implements SourceListing {
+  readonly name: string;
+  readonly scope: string;
+  readonly key: string;
+  readonly tops = [""];
+  readonly kind = "tree";
+  readonly #buffer = new Uint8Array(XATTR_BYTES);
+  readonly #stats = new EntryStats();
+  /** By device. */
+  readonly #keepsCtime = new Map<number, boolean>();
+
+  /** It closes `root`. `volumeDevice`: of the mount that the files go to, which is left out. */
+  constructor(
+    private readonly root: Descriptor,
+    readonly address: DirectoryAddress,
+    private readonly volumeDevice: number,
+  ) {
+    this.name = this.scope = this.key = address.directory;
+  }
+
+  async find(path: string): Promise<SourceLocation | null> {
+    const stat = await this.root.stat(path).catch(nullFor(ENOENT));
+    return stat && locationOf(path, stat);
+  }
+
+  traitsOf({ identity }: SourceLocation): string {
+    return lastingPartOf(identity);
+  }
+
+  /** Depth first, without nested generators: each level of those would handle every entry. */
+  async *entries(selection = ALL): AsyncIterable<Listed> {
+    const levels: Level[] = [];
+    const visit = async (parent: Descriptor, name: string, path: string): Promise<Listed> => {
+      const flags = O_PATH | O_NOFOLLOW, above = levels.at(-1), began = Date.now();
+      await using inode = new Descriptor(await parent.openAt(name, flags, path));
+      const stat = await inode.stat();
+      if (stat.device === this.volumeDevice) return this.#problem(path, "it is the volume itself");
+      above?.digest?.add(name, stat);
+      const entry = await this.#describe(inode, stat, path);
+      if ((stat.mode & S_IFMT) !== S_IFDIR) return entry;
+      const only = selection.namesIn(path);
+      const digest = only === null ? await this.#beginDigest(inode, stat, began) : null;
+      const dir = new Descriptor(await inode.openAt(".", O_DIRECTORY | O_NOATIME, path));
+      levels.push({ path, dir, device: stat.device, names: namesIn(dir, only), digest });
+      return {
+        ...entry,
+        isMountPoint: above && (stat.isMountRoot || stat.device !== above.device),
+      };
+    };
+    try {
+      yield await visit(this.root, ".", "");
+      for (let level; (level = levels.at(-1)) !== undefined;) {
+        const { path, dir, names, digest } = level;
+        const next = await names.next().catch((e: unknown) => this.#failure(path, e));
+        if ("problem" in next) yield next;
+        else if (next.done) {
+          await levels.pop()!.dir.close();
+          yield { endOf: path, digest: digest?.finish() ?? null };
+        } else {
+          const own = below(path, next.value);
+          if (selection.isLeftOut(own)) continue;
+          yield await visit(dir, next.value, own).catch((e) => this.#failure(own, e));
+        }
+      }
+    } finally {
+      for (const { dir } of levels) await dir.close();
+    }
+  }
+
+  /** It opens a whole path, but a link on the way cannot lead to a directory with the same digest. */
+  async digestOf(
+    path: string,
+    isExcluded: (path: string) => boolean,
+    onEntry: (path: string, kind: EntryKind) => void,
+  ): Promise<string | null> {
+    const flags = O_DIRECTORY | O_NOATIME | O_NOFOLLOW, began = Date.now();
+    try {
+      await using dir = new Descriptor(await this.root.openAt(path || ".", flags, path));
+      const own = await dir.stat();
+      const digest = own.device !== this.volumeDevice && await this.#beginDigest(dir, own, began);
+      if (!digest) return null;
+      await this.#stats.each(dir, (name) => isExcluded(below(path, name)), (name, stat) => {
+        digest.add(name, stat);
+        onEntry(below(path, name), kindOf(stat));
+      });
+      return digest.finish();
+    } catch (e) {
+      // `entries` will report it.
+      if (e instanceof FsError && !(e instanceof SpoolError)) return null;
+      throw e;
+    }
+  }
+
+  async #beginDigest(dir: Descriptor, stat: Stat, began: number): Promise<DirectoryDigest | null> {
+    const known = this.#keepsCtime, { device } = stat;
+    if (!known.has(device)) known.set(device, await keepsCtime(dir));
+    return known.get(device) ? new DirectoryDigest(stat, began) : null;
+  }
+
+  #problem(path: string, problem: string) {
+    return { where: `${this.name.replace(/\/$/, "")}/${path}`, path, problem };
+  }
+
+  #failure(path: string, e: unknown) {
+    if (!(e instanceof FsError)) throw e;
+    return this.#problem(path, `it cannot be read: ${errnoText(e.errno)}`);
+  }
+
+  async #describe(inode: Descriptor, stat: Stat, path: string): Promise<SourceEntry> {
+    const { mode, uid, gid, rdev, atime, mtime } = stat, type = mode & S_IFMT;
+    const buffer = this.#buffer, text = (length: number) => textOfBytes(buffer.subarray(0, length));
+    const target = type === S_IFLNK
+      ? text(await inode.call("readlinkat", inode.fd, "", buffer, buffer.length))
+      : null;
+    const listed = await inode.call("listxattr", inode.procPath, buffer, buffer.length)
+      .catch(nullFor(EOPNOTSUPP));
+    const xattrs: [string, string][] = [];
+    for (const name of listed ? text(listed).split("\0").slice(0, -1) : []) {
+      const length = await inode.call("getxattr", inode.procPath, name, buffer, buffer.length)
+        .catch(nullFor(ENODATA));
+      if (length !== null) xattrs.push([name, text(length)]);
+    }
+    // With the identity, since a number that is used again while we list is another inode.
+    const shared = kindOf(stat) === "linked" ? `${stat.device} ${identityOf(stat)}` : undefined;
+    const location = locationOf(path, stat);
+    // Renaming a directory can bring another file with the same ctime to this path. Filesystems that keep
+    // no ctime may not keep inode numbers either.
+    const own = this.#keepsCtime.get(stat.device) ? `${stat.exactIno} ` : "";
+    // A copy of the source has other ctimes.
+    const revision = location
+      ? [`${this.address.ino}`, own + timeText(stat.ctime)] as const
+      : undefined;
+    return {
+      path,
+      mode,
+      uid,
+      gid,
+      rdev,
+      atime,
+      mtime,
+      target,
+      xattrs,
+      location,
+      inode: shared,
+      revision,
+    };
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.root.close();
+  }
+}
+
+async function* namesIn(dir: Descriptor, only: Iterable<string> | null): AsyncGenerator<string> {
+  if (only !== null) return yield* only;
+  for await (const entries of entriesOf(dir)) for (const { name } of entries) yield name;
+}

@@ -1,0 +1,51 @@
+/**
+ * `statx` of all entries of a directory, in this thread. A `Descriptor` makes new buffers for each call,
+ * which costs several times as much as the call.
+ *
+ * Invariant: it reads one directory at a time.
+ */
+
+import { setImmediate } from "node:timers/promises";
+import { textOfBytes } from "../../../format/text.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
+import type { Descriptor } from "../../../fs/live/descriptor.ts";
+import { DIRENT_LENGTH, DIRENT_NAME, isName } from "../../../fs/live/names.ts";
+import {
+  decodeStatx,
+  type Stat,
+  STATX_BYTES,
+  STATX_FIELDS,
+  STATX_FLAGS,
+} from "../../../fs/live/stat.ts";
+import { callHere } from "../../../fs/sys/system_calls.ts";
+
+/** Signals and the display get their turn after so many. */
+const ENTRIES_PER_PAUSE = 1024;
+
+export class EntryStats {
+  readonly #entries = new Uint8Array(32768);
+  readonly #view = new DataView(this.#entries.buffer);
+  readonly #statx = new Uint8Array(STATX_BYTES);
+  #count = 0;
+
+  /** Throws at the first entry that cannot be read. */
+  async each(
+    dir: Descriptor,
+    isLeftOut: (name: string) => boolean,
+    onEntry: (name: string, stat: Stat) => void,
+  ): Promise<void> {
+    const entries = this.#entries, statx = this.#statx;
+    for (let end; (end = await dir.call("getdents64", dir.fd, entries, entries.length)) > 0;) {
+      for (let at = 0; at < end; at += this.#view.getUint16(at + DIRENT_LENGTH, true)) {
+        // The kernel's NUL follows it.
+        const bytes = entries.subarray(at + DIRENT_NAME, entries.indexOf(0, at + DIRENT_NAME));
+        const name = textOfBytes(bytes);
+        if (!isName(name) || isLeftOut(name)) continue;
+        const result = await callHere("statx", [dir.fd, bytes, STATX_FLAGS, STATX_FIELDS, statx]);
+        if (result < 0) throw errnoError(-result);
+        onEntry(name, decodeStatx(statx));
+        if (++this.#count % ENTRIES_PER_PAUSE === 0) await setImmediate();
+      }
+    }
+  }
+}

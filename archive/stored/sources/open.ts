@@ -1,0 +1,150 @@
+/** Sources from their addresses, and from the paths that a user has typed. */
+
+import { dirname, relative } from "node:path";
+import { EINVAL } from "../../../format/errno.ts";
+import { O_DIRECTORY, O_PATH, S_IFDIR, S_IFMT, S_IFREG } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { openFile } from "../../../fs/live/file.ts";
+import type { Stat } from "../../../fs/live/stat.ts";
+import { realPath } from "../../../fs/sys/paths.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import type { BucketSourceAddress, OpenSource, SourceListing } from "../../base/import_source.ts";
+import { TAR_BLOCK } from "../pack/tar.ts";
+import type { BucketReader } from "./bucket.ts";
+import { addressOf, DirectoryReader, identityOf, TO_READ } from "./directory.ts";
+import { DirectoryListing } from "./directory_listing.ts";
+import { StreamListing, type StreamOptions } from "./stream_listing.ts";
+import { isPacked, type Stream } from "./streams.ts";
+import { type Names, TarListing } from "./tar_listing.ts";
+
+/** Connections to buckets are kept, and end with `held`. */
+export function sourceOpener(
+  env: Pick<ArchiveEnv, "clock" | "monitor">,
+  held: Pick<DisposableStack, "use">,
+): OpenSource {
+  const buckets = new Map<string, Promise<BucketReader>>();
+  // The SDK takes longer to load than many commands take to run.
+  const load = async (address: BucketSourceAddress) =>
+    held.use(new (await import("./bucket.ts")).BucketReader(address, env));
+  return (address) => {
+    if ("directory" in address) return new DirectoryReader(address);
+    const key = JSON.stringify(address);
+    return {
+      async open(location) {
+        if (!buckets.has(key)) buckets.set(key, load(address));
+        return (await buckets.get(key)!).open(location);
+      },
+      [Symbol.asyncDispose]: () => Promise.resolve(),
+    };
+  };
+}
+
+export interface LocalOptions extends StreamOptions {
+  /** Of the mount that the files go to. */
+  readonly volumeDevice: number;
+}
+
+const READ_BYTES = 256 << 10;
+
+type ListingEnv = Pick<ArchiveEnv, "spool" | "monitor" | "signal">;
+
+async function statOf(path: string): Promise<Stat> {
+  await using file = await openFile(path, { flags: O_PATH, blocking: true });
+  return await file.stat();
+}
+
+/** One directory, or tar and zip files in the order in which they would be unpacked. */
+export async function listLocal(
+  env: ListingEnv,
+  given: readonly string[],
+  options: LocalOptions,
+): Promise<SourceListing> {
+  const { volumeDevice } = options;
+  for (const path of given) {
+    const stat = await statOf(path), { device, mode } = stat, type = mode & S_IFMT;
+    const refusal = (why: string) => new FsError(EINVAL, `${path}: ${why}`);
+    if (device === volumeDevice) throw refusal("a source must lie outside the volume");
+    if (type === S_IFREG) continue;
+    if (type !== S_IFDIR) throw refusal("it is neither a directory nor a tar file");
+    if (given.length > 1) throw refusal("give one directory, or only tar files");
+    const directory = realPath(path);
+    const root = await openFile(directory, { flags: O_PATH | O_DIRECTORY, blocking: true });
+    return new DirectoryListing(root, addressOf(directory, stat), volumeDevice);
+  }
+  return await listTarFiles(env, given.map((path) => realPath(path)), options);
+}
+
+async function listTarFiles(env: ListingEnv, paths: readonly string[], options: StreamOptions) {
+  let directory = dirname(paths[0]);
+  while (directory !== "/" && !paths.every((path) => path.startsWith(`${directory}/`))) {
+    directory = dirname(directory);
+  }
+  const others = paths.length - 1, address = addressOf(directory, await statOf(directory));
+  const name = others === 0 ? paths[0] : `${paths[0]} and ${others} more`;
+  const scope = others === 0 ? paths[0] : directory, key = paths.join("\0");
+  const names = { name, scope, key, address };
+  for (const path of paths) {
+    if (isPacked(await headOf(path))) {
+      return await listStreams(env, names, paths.map(streamOf), options);
+    }
+  }
+  await using stack = new AsyncDisposableStack();
+  const listing = stack.use(new TarListing(names, env, options.idOf));
+  for (const name of paths) {
+    await using file = await openFile(name, { flags: TO_READ, blocking: true });
+    const stat = await file.stat(), read = file.read.bind(file), path = relative(directory, name);
+    await listing.add({ name, path, identity: identityOf(stat), size: stat.size, read });
+  }
+  stack.move();
+  return listing;
+}
+
+async function headOf(path: string): Promise<Uint8Array> {
+  await using file = await openFile(path, { flags: TO_READ, blocking: true });
+  const head = new Uint8Array(TAR_BLOCK);
+  return head.subarray(0, await file.read(head, 0));
+}
+
+async function streamOf(path: string): Promise<Stream> {
+  const stat = await statOf(path);
+  async function* chunks() {
+    await using file = await openFile(path, { flags: TO_READ });
+    for (let at = 0;;) {
+      const chunk = new Uint8Array(READ_BYTES), length = await file.read(chunk, at);
+      if (length === 0) return;
+      yield chunk.subarray(0, length);
+      at += length;
+    }
+  }
+  return { name: path, path, size: stat.size, identity: identityOf(stat), chunks };
+}
+
+async function listStreams(
+  env: ListingEnv,
+  names: Names,
+  streams: readonly (Stream | Promise<Stream>)[],
+  options: StreamOptions,
+): Promise<SourceListing> {
+  await using stack = new AsyncDisposableStack();
+  const listing = stack.use(new StreamListing(names, env, options));
+  for (const stream of await Promise.all(streams)) await listing.add(stream);
+  stack.move();
+  return listing;
+}
+
+/** All streams that go to one place `to` are one source, so a later one replaces the files of an earlier. */
+export function listPipe(
+  env: ListingEnv,
+  chunks: Stream["chunks"],
+  to: string,
+  options: StreamOptions,
+): Promise<SourceListing> {
+  const name = "standard input", address = { directory: "/", ino: 0 };
+  const stream = { name, path: null, size: null, identity: crypto.randomUUID(), chunks };
+  return listStreams(
+    env,
+    { name: `${name} into ${to || "."}`, scope: "-", key: `-\0${to}`, address },
+    [stream],
+    options,
+  );
+}

@@ -1,0 +1,258 @@
+/**
+ * Lists tar files as one source. All headers are read into a table first, since a later member replaces
+ * an earlier one of its name, as it does when tar unpacks them.
+ *
+ * Invariant: a hard link leads only to an earlier member, never to anything else that has its name.
+ */
+
+import { EINVAL } from "../../../format/errno.ts";
+import { S_IFDIR, S_IFMT, S_IFREG } from "../../../format/linux.ts";
+import { textOfBytes } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import { DamageError, SpoolError } from "../../base/errors.ts";
+import type {
+  Listed,
+  SourceEntry,
+  SourceListing,
+  SourceLocation,
+  SourceProblem,
+} from "../../base/import_source.ts";
+import { escaped, Tables, unescaped } from "../../base/tables.ts";
+import { TAR_BLOCK } from "../pack/tar.ts";
+import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
+import { lastingPartOf } from "./directory.ts";
+import { isTar } from "./streams.ts";
+import { readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
+
+/** A tar file that is open. `path` and `identity` are those of its members' locations. */
+export interface TarFile extends SourceLocation {
+  /** For messages. */
+  readonly name: string;
+  /** Fills `into`, up to the end of the file; returns the bytes read. */
+  read(into: Uint8Array, offset: number): Promise<number>;
+}
+
+/** So much is read at once: the next headers are often near. */
+const WINDOW_BYTES = 32 << 10;
+const MAX_GLOBAL_CHARS = 64 << 10;
+const MAX_DUMPDIR_BYTES = 16 << 20;
+
+function readerOf(tar: TarFile): ReadTar {
+  let from = 0, window = new Uint8Array(0);
+  return async (offset, length) => {
+    if (offset < from || offset + length > from + window.length) {
+      const bytes = new Uint8Array(Math.max(length, WINDOW_BYTES));
+      [from, window] = [offset, bytes.subarray(0, await tar.read(bytes, offset))];
+      if (window.length < length) throw new DamageError(`it is cut off at byte ${tar.size}`);
+    }
+    return window.subarray(offset - from, offset - from + length);
+  };
+}
+
+async function requireTar(tar: TarFile): Promise<void> {
+  const block = new Uint8Array(TAR_BLOCK);
+  if (isTar(block.subarray(0, await tar.read(block, 0)))) return;
+  throw new FsError(EINVAL, `${tar.name}: it is neither a directory nor a tar file`);
+}
+
+/** GNU tar lists each directory of a dump: `N` is a file of an earlier dump, `R` and `T` are a rename. */
+async function isIncremental(read: ReadTar, header: TarHeader, isFirst: boolean): Promise<boolean> {
+  const { type, at, size, records } = header;
+  if (type !== "D" && !records.has("GNU.dumpdir")) return false;
+  const list = records.get("GNU.dumpdir") ??
+    textOfBytes(await read(at, Math.min(size, MAX_DUMPDIR_BYTES)));
+  return !isFirst || /(^|\0)[NRT]/.test(list);
+}
+
+/** The members of a tar file or stream, and where each begins. `isFirst`: no other one is unpacked before. */
+export async function* membersOf(
+  { monitor, signal }: Pick<ArchiveEnv, "monitor" | "signal">,
+  name: string,
+  read: ReadTar,
+  isFirst: boolean,
+) {
+  using phase = monitor.begin(`reading ${name}`, "member");
+  let globals: TarHeader["records"] = new Map(), hasWarned = false;
+  for (
+    let start = 0, header;
+    (header = await readHeader(read, start, globals));
+    start = header.next
+  ) {
+    signal.throwIfAborted();
+    phase.count++;
+    if (header.path.startsWith("/") && !hasWarned) {
+      monitor.log(`warning: ${name}: absolute names lose their first slash, as in tar`);
+      hasWarned = true;
+    }
+    if (await isIncremental(read, header, isFirst)) {
+      const why = "it is an incremental dump, whose renames and deletions are not applied";
+      throw new FsError(
+        EINVAL,
+        `${name}: ${why}: unpack the dumps with \`tar -G\`, and import that`,
+      );
+    }
+    if (header.type === "g") globals = globalsOf(header, start);
+    else if (header.type !== "V") yield { header, start };
+  }
+}
+
+export type Names = Pick<SourceListing, "name" | "scope" | "key" | "address">;
+
+export class Named {
+  readonly name;
+  readonly scope;
+  readonly key;
+  readonly address;
+
+  constructor(names: Names) {
+    ({ name: this.name, scope: this.scope, key: this.key, address: this.address } = names);
+  }
+}
+
+export class TarListing extends Named implements SourceListing {
+  readonly kind = "tar";
+  readonly #tables: Tables;
+  #files = 0;
+
+  constructor(
+    names: Names,
+    private readonly env: Pick<ArchiveEnv, "spool" | "monitor" | "signal">,
+    private readonly idOf: IdLookup,
+  ) {
+    super(names);
+    this.#tables = new Tables(env.spool);
+    this.#tables.define(`
+      CREATE TABLE members(id INTEGER PRIMARY KEY, isDirectory, isLinked DEFAULT 0, entry);
+      CREATE TABLE names(id INTEGER PRIMARY KEY, path TEXT UNIQUE, member);
+      CREATE TABLE problems(id INTEGER PRIMARY KEY, problem)`);
+  }
+
+  /** Reads the headers of a further tar file. Throws if it is none. */
+  async add(tar: TarFile): Promise<void> {
+    await requireTar(tar);
+    const read = readerOf(tar);
+    try {
+      await this.#requireEnd(tar, read, await this.#addMembers(tar, read));
+    } catch (e) {
+      if (!(e instanceof DamageError)) throw e;
+      this.#note({ where: tar.name, problem: `${e.message}: nothing behind that is imported` });
+    }
+  }
+
+  /** Returns where the members end. */
+  async #addMembers(tar: TarFile, read: ReadTar): Promise<number> {
+    let last = 0;
+    // The last read is that of the block of zeros.
+    const noting: ReadTar = (offset, length) => read(last = offset, length);
+    for await (
+      const { header, start } of membersOf(this.env, tar.name, noting, this.#files++ === 0)
+    ) {
+      if (header.next > tar.size) throw new DamageError(`it is cut off within ${header.path}`);
+      this.#addOrNote(tar, header, start);
+    }
+    return last;
+  }
+
+  /** What tar would pass over in silence must not be lost with the source. */
+  async #requireEnd({ size }: TarFile, read: ReadTar, end: number): Promise<void> {
+    for (let at = end; at < size; at += WINDOW_BYTES) {
+      if ((await read(at, Math.min(WINDOW_BYTES, size - at))).every((byte) => byte === 0)) continue;
+      throw new DamageError(`its members end at byte ${end}, but other data follows`);
+    }
+  }
+
+  #note(problem: SourceProblem): void {
+    this.#tables.run("INSERT INTO problems(problem) VALUES(?)", JSON.stringify(problem));
+  }
+
+  #addOrNote(tar: TarFile, header: TarHeader, start: number): void {
+    try {
+      const path = pathOf(header.path);
+      const member = header.type === "1" ? this.#linked(header) : this.#member(tar, header, start);
+      this.#tables.run("REPLACE INTO names(path, member) VALUES(?, ?)", escaped(path), member);
+    } catch (e) {
+      if (!(e instanceof FsError) || e instanceof SpoolError) throw e;
+      this.#note({ where: `${tar.name}: ${header.path}`, problem: e.message });
+    }
+  }
+
+  #member({ path, identity }: TarFile, header: TarHeader, start: number): number {
+    const entry = entryOf(header, this.idOf), type = entry.mode & S_IFMT, { size, at } = header;
+    const place = header.ranges === null ? { at } : { member: start };
+    const location = type === S_IFREG ? { path, identity, size, ...place } : null;
+    const sql = "INSERT INTO members(isDirectory, entry) VALUES(?, ?)";
+    return this.#tables.run(sql, +(type === S_IFDIR), JSON.stringify({ ...entry, location }));
+  }
+
+  #linked({ linkPath }: TarHeader): number {
+    const found = this.#named(pathOf(linkPath));
+    if (found === undefined || found.isDirectory) {
+      throw new FsError(EINVAL, `it is a hard link to ${linkPath}, which is no earlier file`);
+    }
+    this.#tables.run("UPDATE members SET isLinked = 1 WHERE id = ?", found.member);
+    return found.member;
+  }
+
+  #named(path: string): Row | undefined {
+    return this.#tables.one<Row>(`${NAMED} AND path = ?`, escaped(path));
+  }
+
+  /** A bag is packed with its own directory, or from within it. */
+  get tops(): string[] {
+    const sql = "SELECT path FROM names WHERE path GLOB '*/bagit.txt' AND path NOT GLOB '*/*/*'";
+    const paths = this.#tables.all<{ path: string }>(sql).map(({ path }) => unescaped(path));
+    return ["", ...paths.map((path) => path.slice(0, path.indexOf("/")))];
+  }
+
+  find(path: string): Promise<SourceLocation | null> {
+    const row = this.#named(path);
+    return Promise.resolve(row === undefined ? null : entryOfRow(row).location);
+  }
+
+  /** Those of the tar file. */
+  traitsOf({ identity }: SourceLocation): string {
+    return lastingPartOf(identity);
+  }
+
+  async *entries(): AsyncIterable<Listed> {
+    const tables = this.#tables;
+    for (const row of tables.paged<{ problem: string }>("SELECT * FROM problems WHERE 1", "id")) {
+      yield JSON.parse(row.problem);
+    }
+    // Sorted, each directory comes before those in it.
+    tables.define(`CREATE TABLE directories AS ${NAMED} AND isDirectory ORDER BY path`);
+    const directories =
+      "SELECT rowid AS id, path, member, isLinked, entry FROM directories WHERE 1";
+    for (const row of tables.paged<Row>(directories, "rowid")) yield entryOfRow(row);
+    for (const row of tables.paged<Row>(`${NAMED} AND NOT isDirectory`, "names.id")) {
+      yield entryOfRow(row);
+    }
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return Promise.resolve(this.#tables[Symbol.dispose]());
+  }
+}
+
+const NAMED = `SELECT names.id AS id, path, member, isDirectory, isLinked, entry
+  FROM names CROSS JOIN members WHERE members.id = member`;
+
+interface Row {
+  readonly path: string;
+  readonly member: number;
+  readonly isDirectory: number;
+  readonly isLinked: number;
+  readonly entry: string;
+}
+
+const entryOfRow = ({ path, member, isLinked, entry }: Row): SourceEntry => (
+  { ...JSON.parse(entry), path: unescaped(path), inode: isLinked ? `${member}` : undefined }
+);
+
+/** They are copied for each member. A sparse member is read again without them. */
+function globalsOf({ records }: TarHeader, at: number): TarHeader["records"] {
+  const kept = [...records].filter(([key]) => !/^(comment$|size$|GNU\.)/.test(key));
+  if (kept.flat().join().length <= MAX_GLOBAL_CHARS) return new Map(kept);
+  throw new DamageError(`the global header at byte ${at} is too large`);
+}

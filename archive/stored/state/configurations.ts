@@ -1,0 +1,44 @@
+/**
+ * The configurations that the catalog's targets keep, so that a new host can have its rules, targets and
+ * times again. There is one more for each change; none is ever removed.
+ */
+
+import { bytesOfText } from "../../../format/text.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { isCount, isText } from "../../base/json.ts";
+import { Series } from "../catalog/objects.ts";
+import { sha256Of } from "../pack/manifest.ts";
+import type { Archive } from "./home.ts";
+import { requireOwned } from "./ownership.ts";
+
+export interface StoredConfiguration {
+  readonly time: number;
+  /** TOML, without comments and commands. */
+  readonly text: string;
+}
+
+export const CONFIGURATIONS = new Series<StoredConfiguration>(
+  "catalog/configurations/",
+  ({ time, text }) => isCount(time) && isText(text),
+);
+
+async function storeOn(archive: Archive, name: string, text: string): Promise<void> {
+  const { home, targets, clock } = archive, checksum = sha256Of(bytesOfText(text));
+  if (await home.get(`configuration.${await home.get(`target.${name}`)}`) === checksum) return;
+  const id = await requireOwned(archive, name), target = targets.get(name)!;
+  const nr = ((await CONFIGURATIONS.numbers(target)).at(-1) ?? 0) + 1;
+  await home.requireWritable();
+  await CONFIGURATIONS.store(target, nr, { time: clock.now(), text });
+  await home.set(`configuration.${id}`, checksum);
+}
+
+/** Asks no target while nothing has changed. One that fails holds up no other. */
+export async function storeConfiguration(archive: Archive): Promise<void> {
+  const { text, catalog } = archive.policy, failures = [];
+  if (text === null) return;
+  for (const name of catalog.targets) {
+    failures.push(await storeOn(archive, name, text).catch(unreadable));
+  }
+  const failure = failures.find(Boolean);
+  if (failure) throw failure;
+}

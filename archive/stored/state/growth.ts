@@ -1,0 +1,43 @@
+/**
+ * Figures of earlier days, for the report: Home's `growth.tree` and `growth.storage`.
+ *
+ * Invariant: a sample is what was measured on its day. To keep a series short, samples are dropped,
+ * never merged.
+ */
+
+import { EDQUOT, ENOSPC } from "../../../format/errno.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import { DAY_MS } from "../../base/policy/units.ts";
+import type { Archive } from "./home.ts";
+import type { HomeValues } from "./home_values.ts";
+
+/** Each reading of any value of Home fetches the series too. */
+export const MOST_SAMPLES = 64;
+
+type Key = "growth.tree" | "growth.storage";
+type Sample = readonly [day: number, ...figures: unknown[]];
+
+/** Drops the sample that leaves the smallest gap for its age. The first and the last stay. */
+function thinned<S extends Sample>(series: readonly S[]): readonly S[] {
+  if (series.length <= MOST_SAMPLES) return series;
+  const [last] = series.at(-1)!;
+  const gaps = series.slice(1, -1).map(([day], i) =>
+    (series[i + 2][0] - series[i][0]) / (last - day)
+  );
+  return series.toSpliced(1 + gaps.indexOf(Math.min(...gaps)), 1);
+}
+
+/** Adds today's sample, unless there is one. `measure` returns null if it cannot tell. */
+export async function recordSample<K extends Key>(
+  { home, clock }: Archive,
+  key: K,
+  measure: (day: number) => Promise<HomeValues[K][number] | null>,
+): Promise<void> {
+  const today = Math.floor(clock.now() / DAY_MS);
+  const series: readonly Sample[] = await home.get(key) ?? [];
+  const sample = series.some(([day]) => day === today) ? null : await measure(today);
+  if (sample === null) return;
+  const longer = thinned([...series, sample].sort(([a], [b]) => a - b)) as HomeValues[K];
+  // A full metadata device has an alert of its own.
+  await home.set(key, longer).catch(nullFor(ENOSPC, EDQUOT));
+}

@@ -1,0 +1,65 @@
+/**
+ * Origins: the attributes by which an imported file says where its source has its contents, until the
+ * archive has a copy (docs/spec/archive-format.md).
+ *
+ * Invariants:
+ * - An origin is set only when its inode is made, with the source file's owner and mode. It is never
+ *   pointed elsewhere, and only root can set such attributes. So no user can choose what is read.
+ * - It counts only for the version that the inode was made with, and only while that has no stamp.
+ */
+
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { SourceLocation } from "../../base/import_source.ts";
+import { isCount, isText, parseJson } from "../../base/json.ts";
+import { PREFIX } from "./home.ts";
+import { IMPORTED } from "./queues.ts";
+import { stampForStaging } from "./stamp.ts";
+
+/** In hexadecimal, by the name of the algorithm, such as `md5`. */
+export type Checksums = Readonly<Record<string, string>>;
+
+export interface Origin extends SourceLocation {
+  /** The number of its import (imports.ts). */
+  readonly import: number;
+  /** What the lists that were given say of its contents. */
+  readonly checksums?: Checksums | undefined;
+}
+
+export const IMPORTED_VERSION = 1n;
+/** The first number of the totals of imports. */
+export const IMPORT_TOTALS = 1095910218n;
+const ORIGIN = `${PREFIX}origin`;
+const TAG = `scoutfs.hide.srch.totl.archive.${IMPORT_TOTALS}.`;
+
+/** Finds the files that need an import's source, and sums them up. */
+export const importTag = (nr: number): string => `${TAG}${nr}.0`;
+
+export const originAttributes = (origin: Origin): (readonly [string, string])[] => [
+  [ORIGIN, JSON.stringify(origin)],
+  [importTag(origin.import), `${origin.size}`],
+  IMPORTED.entry(origin.import),
+];
+
+/** Those of a file's attributes that go when it needs its source no more. */
+export const originNames = (names: readonly string[]): string[] =>
+  names.filter((name) => name === ORIGIN || name.startsWith(TAG));
+
+const isOrigin = (o: Origin): boolean =>
+  [o.import, o.size, o.at ?? 0, o.member ?? 0].every(isCount) &&
+  [o.path, o.identity, ...Object.values(o.checksums ?? {})].every(isText);
+
+/** Null unless the file has offline blocks that only its source has. */
+export function originOf(info: InodeInfo): Origin | null {
+  const text = info.xattrs.get(ORIGIN);
+  if (text === undefined || info.offlineBlocks === 0) return null;
+  if (info.dataVersion !== IMPORTED_VERSION || stampForStaging(info) !== null) return null;
+  return parseJson<Origin>(text, (origin) => isOrigin(origin) && origin.size === info.size);
+}
+
+/** Whether the file waits for its turn among the files of its import (copy/imported.ts). */
+export const awaitsItsImport = (info: InodeInfo): boolean =>
+  IMPORTED.has(info) && originOf(info) !== null;
+
+/** Whether the file is offline, and does not say where its contents are. */
+export const lacksStamp = (info: InodeInfo): boolean =>
+  info.offlineBlocks > 0 && stampForStaging(info) === null && originOf(info) === null;

@@ -1,0 +1,304 @@
+/**
+ * Which targets a volume may write to. Home has `era`, `target.NAME` (the target's id), and by that id
+ * `claim.ID` and `begun.ID.NUMBER.POINT`.
+ *
+ * Invariants:
+ * - A target has one owner: the volume that made its newest label and began its newest point.
+ * - The volume has committed a label's claim or a point's id before the target gets it. So no crash
+ *   makes a volume a stranger to its own target.
+ */
+
+import { EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { NEWEST_FORMAT } from "../../base/format.ts";
+import { type Label, type Labelling, LABELS, POINTS, readLabelling } from "../catalog/documents.ts";
+import { hasObject } from "../catalog/objects.ts";
+import { type ArchiveEnv, newId } from "../../base/env.ts";
+import { isTargetFailure, TargetError } from "../../base/errors.ts";
+import type { Target } from "../../base/target.ts";
+import { type Archive, Home, PREFIX, setRootOnly } from "./home.ts";
+import { changeOne, describeOne } from "./inodes.ts";
+import { LastStored, NO_PACK } from "./last_stored.ts";
+import { PackRecords } from "./pack_records.ts";
+
+/** To store a point. Each is an attribute of its own, so that two processes lose none. */
+interface Attempt {
+  readonly attribute: string;
+  readonly nr: number;
+  readonly point: string;
+  readonly time: number;
+}
+
+/** Stands for the last point that a target had when it was claimed. */
+const INHERITED = "inherited";
+/** With one number: a request that timed out can still arrive. */
+const KEPT_ATTEMPTS = 16;
+const ADOPT = "if this volume is to replace it, run `scoutfs archive adopt`";
+
+const OTHER_WRITER =
+  `another copy of this volume has written to its catalog (is one a snapshot?): ${ADOPT}`;
+
+const foreign = (target: Target, why: string) => new TargetError(target.name, "foreign", why);
+
+/** The last first. */
+async function attemptsOn({ volume, home }: Archive, id: string): Promise<Attempt[]> {
+  const prefix = `${PREFIX}begun.${id}.`, { xattrs } = await describeOne(volume, home.stateIno);
+  return [...xattrs].filter(([name]) => name.startsWith(prefix)).map(([attribute, time]) => {
+    const [nr, point] = attribute.slice(prefix.length).split(".");
+    return { attribute, nr: +nr, point, time: +time };
+  }).sort((a, b) => b.nr - a.nr || b.time - a.time);
+}
+
+const forget = ({ volume, home }: Archive, attempts: readonly Attempt[]): Promise<void> =>
+  changeOne(volume, { ino: home.stateIno, remove: attempts.map(({ attribute }) => attribute) });
+
+async function requireOwnLabel(archive: Archive, target: Target, label: Label): Promise<void> {
+  if (label.archive !== archive.id) {
+    const advice =
+      "name an empty place; to recover that volume, run `scoutfs archive restore --all`";
+    throw foreign(target, `it holds the archive of another volume (${label.volume}): ${advice}`);
+  }
+  if (label.volume !== archive.volume.fsid) {
+    throw foreign(target, `it belongs to another volume (${label.volume}): ${ADOPT}`);
+  }
+  if (label.claim !== await archive.home.get(`claim.${label.target}`)) {
+    throw foreign(target, `it belongs to another copy of this volume: ${ADOPT}`);
+  }
+}
+
+/** Old points are removed in ascending order: if `nr` is still there, its successor never was. */
+async function isNewest(
+  target: Target,
+  nr: number,
+  attempts: readonly Attempt[],
+): Promise<boolean> {
+  if (await hasObject(target, POINTS.key(nr + 1))) return false;
+  const head = attempts.length === 0 ? null : await POINTS.find(target, nr);
+  if (head !== null) return attempts.some(({ point }) => point === head.id);
+  return (await POINTS.numbers(target, nr)).length === 0;
+}
+
+async function requireOwnPoints(archive: Archive, target: Target, id: string): Promise<void> {
+  for (let attempts = await attemptsOn(archive, id);;) {
+    const { nr = 0, point = INHERITED } = attempts.at(0) ?? {};
+    if (await isNewest(target, nr, point === INHERITED ? [] : attempts)) return;
+    // Another process of this volume may have written a point meanwhile.
+    const before = new Set(attempts.map(({ attribute }) => attribute));
+    attempts = await attemptsOn(archive, id);
+    if (attempts.some(({ attribute }) => !before.has(attribute))) continue;
+    throw foreign(target, OTHER_WRITER);
+  }
+}
+
+/** A target without points cannot tell a snapshot, so one that has them is asked, if any answers. */
+async function requireOwnCatalog(archive: Archive): Promise<void> {
+  for (const name of archive.policy.catalog.targets) {
+    const id = await archive.home.get(`target.${name}`);
+    if (id === null || await archive.home.get(`claim.${id}`) === null) continue;
+    try {
+      const target = archive.targets.get(name)!;
+      if ((await readLabelling(target)).label?.target !== id) continue;
+      return await requireOwnPoints(archive, target, id);
+    } catch (e) {
+      if (!(e instanceof TargetError) || e.kind === "foreign") throw e;
+    }
+  }
+}
+
+const samePlace = (target: Target, other: string): TargetError =>
+  foreign(target, `it is the same place as target ${other}, or a copy of it`);
+
+const damagedLabel = (target: Target): TargetError =>
+  foreign(target, "its label is damaged: if it is this volume's, run `scoutfs archive adopt`");
+
+const outdatedLabel = (target: Target, { format }: Label): TargetError =>
+  foreign(target, `it is still in format ${format}: run \`scoutfs archive upgrade\``);
+
+/** The id of a target that this volume may write to and rely on. Four small requests to it. */
+export async function requireOwned(archive: Archive, name: string): Promise<string> {
+  const target = archive.targets.get(name);
+  if (target === undefined) throw new TargetError(name, "unavailable", "it is not configured");
+  const ids = await archive.home.targetIds(archive.targets.keys()), id = ids.get(name) ?? null;
+  const [first = name] = ids.entries().find(([, other]) => other === id) ?? [];
+  if (first !== name) throw samePlace(target, first);
+  // Side by side, since each pack waits for this. What is wrong with the label explains the rest.
+  const checks = [
+    requireLabelled(archive, target, id),
+    id !== null && requireOwnPoints(archive, target, id),
+  ];
+  await Promise.allSettled(checks);
+  for (const check of checks) await check;
+  if (!archive.policy.catalog.targets.includes(name)) await requireOwnCatalog(archive);
+  return id!;
+}
+
+/** `id`: that of the place which the volume knows by the target's name. */
+async function requireLabelled(archive: Archive, target: Target, id: string | null): Promise<void> {
+  const { label, isDamaged } = await readLabelling(target);
+  if (isDamaged) throw damagedLabel(target);
+  if (label === null) {
+    throw foreign(
+      target,
+      "it has no label: is it mounted? If it is new, run `scoutfs archive init`",
+    );
+  }
+  await requireOwnLabel(archive, target, label);
+  if (label.target !== id) {
+    const advice = "if that is intended, run `scoutfs archive init`";
+    throw foreign(target, `it is not the place that had this name: ${advice}`);
+  }
+  // Older agents would take it for theirs, and remove what only stamps of the new format need.
+  if (label.format < await archive.home.format()) throw outdatedLabel(target, label);
+}
+
+/**
+ * As `requireOwned`, but it also lists the later points. A target that has lost some has a gap in their
+ * numbers, and to a snapshot whose last point stands before that gap, its point seems to be the newest.
+ */
+export async function requireOwnedByListing(archive: Archive, target: Target): Promise<string> {
+  const id = await requireOwned(archive, target.name);
+  const [known] = await attemptsOn(archive, id);
+  const newest = (await POINTS.numbers(target, known?.nr)).at(-1) ?? 0;
+  // After the listing, since another process of this volume may be writing a point.
+  const [last] = await attemptsOn(archive, id);
+  if (newest > (last?.nr ?? 0)) throw foreign(target, OTHER_WRITER);
+  return id;
+}
+
+/** The number under which the point may be stored. It leaves no gap, unless points were lost. */
+export async function beginPoint(archive: Archive, target: Target, point: string): Promise<number> {
+  const id = await requireOwnedByListing(archive, target), attempts = await attemptsOn(archive, id);
+  const { nr: last = 0, point: lastPoint = INHERITED } = attempts.at(0) ?? {};
+  const nr = lastPoint === INHERITED || await hasObject(target, POINTS.key(last)) ? last + 1 : last;
+  await archive.home.set(`begun.${id}.${nr}.${point}`, archive.clock.now());
+  await forget(archive, attempts.filter((attempt, i) => attempt.nr < nr || i >= KEPT_ATTEMPTS));
+  await archive.volume.sync();
+  return nr;
+}
+
+/** Whether nobody else has written to a target whose newest label is damaged or missing. */
+export async function hasWrittenLast(
+  archive: Archive,
+  target: Target,
+  { label, isDamaged }: Labelling,
+): Promise<boolean> {
+  const id = await archive.home.get(`target.${target.name}`);
+  if (id === null || label !== null && !isDamaged) return false;
+  if (await archive.home.get(`claim.${id}`) === null) return false;
+  return await requireOwnPoints(archive, target, id)
+    .then(() => true, (e) => e instanceof TargetError ? false : Promise.reject(e));
+}
+
+/** Makes the target this volume's, whoever had it. Returns its id. */
+export async function claim(archive: Archive, target: Target, found: Labelling): Promise<string> {
+  const { home, volume, random } = archive, id = found.label?.target ?? newId(random);
+  const era = (await home.get("era"))!;
+  const format = Math.max(await home.format(), found.label?.format ?? 1);
+  const label = {
+    format,
+    archive: archive.id,
+    volume: volume.fsid,
+    era,
+    target: id,
+    claim: newId(random),
+  };
+  await home.set(`claim.${id}`, label.claim);
+  const last = (await POINTS.numbers(target)).at(-1) ?? 0;
+  await forget(archive, await attemptsOn(archive, id));
+  await home.set(`begun.${id}.${last}.${INHERITED}`, archive.clock.now());
+  await home.set(`target.${target.name}`, id);
+  await new LastStored(archive, target, id).set(found.label === null ? NO_PACK : null);
+  await volume.sync();
+  await LABELS.store(target, found.nr + 1, label);
+  return id;
+}
+
+/** `names`: by the ids that were seen so far. Two copies in one place would be one. */
+export function requireDistinct(names: Map<string, string>, target: Target, id: string): void {
+  if (names.has(id)) throw samePlace(target, names.get(id)!);
+  names.set(id, target.name);
+}
+
+export async function requireOursOrEmpty(archive: Archive, target: Target): Promise<Labelling> {
+  const found = await readLabelling(target);
+  if (found.label !== null) {
+    await requireOwnLabel(archive, target, found.label);
+    if (found.isDamaged) throw damagedLabel(target);
+    await requireOwnPoints(archive, target, found.label.target);
+    return found;
+  }
+  for (const folder of ["packs/", "catalog/"]) {
+    // Keys that may not delete leave the probes of `prepare` behind.
+    for await (const key of target.list(folder)) {
+      if (!key.includes("/probe-")) throw damagedLabel(target);
+    }
+  }
+  return found;
+}
+
+/**
+ * A target that had copies and shows no label may only be unmounted. It is begun anew when that was
+ * asked for, and its packs then lack a copy.
+ */
+async function giveUpCopies(archive: Archive, target: Target, isWanted: boolean): Promise<void> {
+  const id = await archive.home.get(`target.${target.name}`);
+  const records = new PackRecords(archive),
+    advice = `scoutfs archive init --replace ${target.name}`;
+  for await (const record of id === null ? [] : records.all()) {
+    const copy = record.copies.get(id!);
+    if (copy === undefined) continue;
+    if (!isWanted) {
+      throw foreign(
+        target,
+        `its copies are not there: is it mounted? If they are lost, run \`${advice}\``,
+      );
+    }
+    await records.setCopy(record, id!, { ...copy, state: "bad" });
+  }
+}
+
+/**
+ * Can be repeated, also to add a target. `replace`: the name of one that was lost. `format`: of a new
+ * archive.
+ */
+export async function initArchive(
+  env: ArchiveEnv,
+  replace?: string,
+  format?: number,
+): Promise<Archive> {
+  const home = await Home.make(env.volume), known = await home.get("id");
+  const archive = { ...env, home, id: known ?? newId(env.random) };
+  if (known !== null && format !== undefined && format !== await home.format()) {
+    const what = `the archive has format ${await home.format()}`;
+    throw new FsError(EINVAL, `${what}, which only \`scoutfs archive upgrade\` changes`);
+  }
+  // All are tried first: a volume that is refused must stay free to restore their archive.
+  const labelled = new Map<string, string>(), empty: Target[] = [];
+  for (const target of env.targets.values()) {
+    const found = await requireOursOrEmpty(archive, target).catch((e) => {
+      // A place that is not there yet is made next.
+      if (!isTargetFailure(e, "missing") && !isTargetFailure(e, "unavailable")) throw e;
+    });
+    if (found?.label) requireDistinct(labelled, target, found.label.target);
+    else if (target.name === replace) empty.push(target);
+    else await giveUpCopies(archive, target, false);
+    await target.prepare();
+    await requireOursOrEmpty(archive, target);
+  }
+  for (const target of empty) await giveUpCopies(archive, target, true);
+  await setRootOnly(env, known === null);
+  if (known === null) {
+    await home.set("format", format ?? NEWEST_FORMAT);
+    await home.set("era", env.clock.now());
+    await home.set("id", archive.id);
+  }
+  const names = new Map<string, string>();
+  for (const target of env.targets.values()) {
+    const found = await requireOursOrEmpty(archive, target);
+    const id = found.label?.target ?? await claim(archive, target, found);
+    requireDistinct(names, target, id);
+    await home.set(`target.${target.name}`, id);
+  }
+  await env.volume.sync();
+  return archive;
+}

@@ -1,0 +1,97 @@
+/** The targets that an archive is read from, found with nothing but the configuration. */
+
+import { EINVAL, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { type Labelling, POINTS, readLabelling } from "../catalog/documents.ts";
+import { isLost } from "../catalog/objects.ts";
+import type { ArchiveEnv, ReadingEnv } from "../../base/env.ts";
+import { TargetError } from "../../base/errors.ts";
+import { packOfKey, readManifest } from "../pack/manifest.ts";
+import { type Archive, Home, setRootOnly } from "./home.ts";
+import type { Target } from "../../base/target.ts";
+
+export interface Source {
+  readonly target: Target;
+  readonly labelling: Labelling;
+  readonly archive: string;
+  readonly format: number;
+}
+
+export interface Sources {
+  readonly archive: string;
+  readonly usable: readonly Source[];
+  readonly unusable: readonly TargetError[];
+}
+
+/** For a target that has lost its labels. */
+async function archiveByContents(target: Target): Promise<Pick<Source, "archive" | "format">> {
+  for (const nr of (await POINTS.numbers(target)).toReversed()) {
+    const head = await POINTS.find(target, nr);
+    if (head !== null) return head;
+  }
+  for await (const key of target.list("packs/")) {
+    try {
+      if (packOfKey(key) !== null) return (await readManifest(target, key)).head;
+    } catch (e) {
+      if (!isLost(e)) throw e;
+    }
+  }
+  throw new TargetError(target.name, "missing", "it holds no archive: is it mounted?");
+}
+
+/** At least one is usable. */
+export async function findSources(env: ReadingEnv, only?: string): Promise<Sources> {
+  if (only !== undefined && !env.targets.has(only)) {
+    throw new FsError(EINVAL, `the configuration has no target ${only}`);
+  }
+  const home = env.volume && await Home.find(env.volume), own = await home?.get("id") ?? null;
+  const usable: Source[] = [], unusable: TargetError[] = [];
+  for (const target of env.targets.values()) {
+    if (only !== undefined && target.name !== only) continue;
+    try {
+      const labelling = await readLabelling(target);
+      const { archive, format } = labelling.label ?? await archiveByContents(target);
+      if (own !== null && archive !== own) {
+        throw new TargetError(
+          target.name,
+          "foreign",
+          "it holds another archive than this volume's",
+        );
+      }
+      usable.push({ target, labelling, archive, format });
+    } catch (e) {
+      if (!(e instanceof TargetError)) throw e;
+      unusable.push(e);
+    }
+  }
+  if (usable.length === 0) throw new FsError(ENOENT, unusable.map((e) => e.message).join("; "));
+  const [{ archive, target }] = usable, other = usable.find((source) => source.archive !== archive);
+  if (other === undefined) return { archive, usable, unusable };
+  throw new FsError(
+    EINVAL,
+    `targets ${target.name} and ${other.target.name} hold different archives`,
+  );
+}
+
+export const formatOf = ({ usable }: Sources): number =>
+  Math.max(...usable.map(({ format }) => format));
+
+/** Gives a new volume the archive's id and its targets' ids, by which it stages. It owns nothing. */
+export async function attach(env: ArchiveEnv, sources: Sources): Promise<Archive> {
+  const home = await Home.make(env.volume);
+  if (await home.get("id") === null) {
+    await home.raiseFormat(formatOf(sources));
+    await setRootOnly(env, true);
+    await home.set("partial", true);
+    await home.set("era", env.clock.now());
+    await home.set("id", sources.archive);
+  }
+  for (const { target, labelling: { label } } of sources.usable) {
+    if (label !== null) await learnTarget(home, target.name, label.target);
+  }
+  return { ...env, home, id: sources.archive };
+}
+
+export async function learnTarget(home: Home, name: string, id: string): Promise<void> {
+  if (await home.get(`target.${name}`) === null) await home.set(`target.${name}`, id);
+}

@@ -1,0 +1,100 @@
+/**
+ * What was fetched for each user under `stage_per_day`, as attributes of the files in
+ * `.archive/allowances`. Losing them loses no data.
+ *
+ * Invariants:
+ * - A count has one writer, so no update is lost and no lock is needed.
+ * - Users share a fixed number of files, and whoever reads one removes its outdated counts.
+ */
+
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { S_IFREG } from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
+import type { FsError } from "../../../fs/io/errors.ts";
+import { survivable } from "../../base/errors.ts";
+import { sha256Of } from "../pack/manifest.ts";
+import { type Archive, PRIVATE_DIRECTORY } from "./home.ts";
+import { changeOne, describeOne, ensure } from "./inodes.ts";
+
+const FOLDER = "allowances", FILES = 256;
+const PREFIX = `${LOCAL_PREFIX}staged.`;
+const KEY = /^(\d+)\.([0-9a-f]+)\.(\d+)\.([0-9a-f]+)$/;
+const HOUR_MS = 3_600_000, HOURS = 24;
+
+export type CountsPlace = Pick<Archive, "volume" | "home">;
+
+export interface Count {
+  readonly user: number;
+  /** From `ruleIdOf`. */
+  readonly rule: string;
+  readonly hour: number;
+  /** The random id of the process. */
+  readonly writer: string;
+  readonly bytes: number;
+}
+
+/** It stays when rules are added before this one, or its limit changes. */
+export const ruleIdOf = (conditions: string): string =>
+  sha256Of(bytesOfText(conditions)).slice(0, 12);
+
+export const hourOf = (time: number): number => Math.floor(time / HOUR_MS);
+
+/** A clock that was far ahead must not bar a user until that time has come. */
+export const isCurrent = (hour: number, now: number): boolean =>
+  Math.abs(hourOf(now) - hour) <= HOURS;
+
+const fileOf = (user: number): string => (user % FILES).toString(16).padStart(2, "0");
+
+const nameOf = ({ user, rule, hour, writer }: Count): string =>
+  `${PREFIX}${user}.${rule}.${hour}.${writer}`;
+
+function countOf([name, value]: [string, string]): Count[] {
+  const key = name.startsWith(PREFIX) && /^\d+$/.test(value) && KEY.exec(name.slice(PREFIX.length));
+  if (!key) return [];
+  const [, user, rule, hour, writer] = key;
+  return [{ user: Number(user), rule, hour: Number(hour), writer, bytes: Number(value) }];
+}
+
+/** Replaces these counts. Those of 0 bytes are removed. */
+async function writeCounts({ volume, home }: CountsPlace, counts: readonly Count[]) {
+  if (counts.length === 0) return;
+  const parent = await ensure(volume, { parent: home.ino, name: FOLDER }, PRIVATE_DIRECTORY);
+  for (const [name, own] of Map.groupBy(counts, ({ user }) => fileOf(user))) {
+    await changeOne(volume, {
+      ino: await ensure(volume, { parent, name }, S_IFREG | 0o600),
+      set: own.filter(({ bytes }) => bytes > 0).map((count) => [nameOf(count), `${count.bytes}`]),
+      remove: own.filter(({ bytes }) => bytes === 0).map(nameOf),
+    });
+  }
+}
+
+/** The current counts of these users, and of some others. */
+async function readCounts(
+  { volume, home }: CountsPlace,
+  users: readonly number[],
+  now: number,
+): Promise<Count[]> {
+  const parent = await volume.lookup({ parent: home.ino, name: FOLDER }), found: Count[][] = [];
+  if (parent === null) return [];
+  for (const name of new Set(users.map(fileOf))) {
+    const ino = await volume.lookup({ parent, name });
+    if (ino === null) continue;
+    const counts = [...(await describeOne(volume, ino)).xattrs].flatMap(countOf);
+    const remove = counts.filter(({ hour }) => !isCurrent(hour, now)).map(nameOf);
+    // Should that fail, they are removed the next time.
+    if (remove.length > 0) await volume.change([{ ino, remove }]);
+    found.push(counts.filter(({ hour }) => isCurrent(hour, now)));
+  }
+  return found.flat();
+}
+
+/** Writes and then reads. It reads also if it could not write, as on a full metadata device. */
+export async function exchangeCounts(
+  place: CountsPlace,
+  own: readonly Count[],
+  users: readonly number[],
+  now: number,
+): Promise<{ all: Count[]; failure: FsError | null }> {
+  const failure = await writeCounts(place, own).then(() => null, survivable);
+  return { all: await readCounts(place, users, now), failure };
+}

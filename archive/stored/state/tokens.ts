@@ -1,0 +1,95 @@
+/**
+ * The bearer tokens of `archive serve`: one file each in the archive's directory `tokens`, so that every
+ * node knows them.
+ *
+ * Invariant: only a token's SHA-256 is stored. That is enough, since a token has 256 random bits.
+ */
+
+import { timingSafeEqual } from "node:crypto";
+import { ENOENT } from "../../../format/errno.ts";
+import { S_IFREG } from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { newId } from "../../base/env.ts";
+import { isCount, isId, isText, parseJson } from "../../base/json.ts";
+import { sha256Of } from "../pack/manifest.ts";
+import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
+import { changeOne, describePresent, ensure } from "./inodes.ts";
+
+const FOLDER = "tokens", ATTRIBUTE = `${PREFIX}token`;
+const TOKEN = /^scoutfs_([0-9a-f]{16})_[0-9a-f]{64}$/;
+
+export interface TokenUser {
+  readonly uid: number;
+  /** Null for a number that had no account. Otherwise the token ends with the account. */
+  readonly user: string | null;
+}
+
+export interface TokenRecord extends TokenUser {
+  /** It is part of the token, and no secret. */
+  readonly id: string;
+  readonly createdAt: number;
+  readonly expiresAt: number;
+  readonly sha256: string;
+}
+
+const isSound = ({ id, uid, user, createdAt, expiresAt, sha256 }: TokenRecord): boolean =>
+  isId(id) && [uid, createdAt, expiresAt].every(isCount) && isText(user ?? "") &&
+  /^[0-9a-f]{64}$/.test(sha256);
+
+const recordOf = ({ xattrs }: InodeInfo): TokenRecord | null =>
+  parseJson(xattrs.get(ATTRIBUTE) ?? "", isSound);
+
+const folderOf = ({ volume, home }: Archive): Promise<number | null> =>
+  volume.lookup({ parent: home.ino, name: FOLDER });
+
+/** The oldest first, with those that have expired. */
+export async function listTokens(archive: Archive): Promise<TokenRecord[]> {
+  const { volume } = archive, folder = await folderOf(archive), all: TokenRecord[] = [];
+  for await (const entries of folder === null ? [] : volume.list(folder)) {
+    const infos = await describePresent(volume, entries.map(({ ino }) => ino));
+    all.push(...infos.flatMap((info) => recordOf(info) ?? []));
+  }
+  return all.sort((a, b) => a.createdAt - b.createdAt);
+}
+
+/** Returns the token, which nobody can learn again. It also removes the expired ones. */
+export async function createToken(archive: Archive, { uid, user }: TokenUser, lastsMs: number) {
+  const { volume, home, clock, random } = archive, id = newId(random), createdAt = clock.now();
+  const token = `scoutfs_${id}_${crypto.getRandomValues(new Uint8Array(32)).toHex()}`;
+  const expiresAt = createdAt + lastsMs, sha256 = sha256Of(bytesOfText(token));
+  const record: TokenRecord = { id, uid, user, createdAt, expiresAt, sha256 };
+  const parent = await ensure(volume, { parent: home.ino, name: FOLDER }, PRIVATE_DIRECTORY);
+  for (const old of await listTokens(archive)) {
+    if (old.expiresAt > createdAt) continue;
+    await volume.remove({ parent, name: old.id }).catch(nullFor(ENOENT));
+  }
+  const ino = await ensure(volume, { parent, name: id }, S_IFREG | 0o600);
+  await changeOne(volume, { ino, set: [[ATTRIBUTE, JSON.stringify(record)]] });
+  await volume.sync();
+  return { token, record };
+}
+
+export async function revokeToken(archive: Archive, id: string): Promise<void> {
+  const { volume } = archive, parent = isId(id) ? await folderOf(archive) : null;
+  if (
+    parent === null || await volume.remove({ parent, name: id }).catch(nullFor(ENOENT)) === null
+  ) {
+    // What was given may be a whole token, which must not get into a log.
+    throw new FsError(ENOENT, `there is no token ${isId(id) ? id : "with this id"}`);
+  }
+  await volume.sync();
+}
+
+/** Null unless it is valid now. */
+export async function checkToken(archive: Archive, token: string): Promise<TokenRecord | null> {
+  const { volume, clock } = archive, name = TOKEN.exec(token)?.[1];
+  const parent = name === undefined ? null : await folderOf(archive);
+  const ino = parent === null ? null : await volume.lookup({ parent, name: name! });
+  const [record] = (ino === null ? [] : await describePresent(volume, [ino])).map(recordOf);
+  if (!record || record.expiresAt <= clock.now()) return null;
+  const given = sha256Of(bytesOfText(token));
+  return timingSafeEqual(bytesOfText(given), bytesOfText(record.sha256)) ? record : null;
+}

@@ -1,0 +1,89 @@
+/**
+ * A draft in a directory target.
+ *
+ * Its writer goes back to fill in tables, so it writes through the host's cache. What is written is
+ * synced and dropped from that cache in the background, while the next window of bytes is written.
+ *
+ * Invariant: after any call has failed, nothing more is written and the file never gets a key.
+ */
+
+import type { Draft } from "../../base/target.ts";
+import type { DiskFile } from "./disk_file.ts";
+
+/** The window follows the target's speed: few syncs on a fast one, and none overdue on a slow one. */
+const LEAST_WINDOW_BYTES = 4 << 20, MOST_WINDOW_BYTES = 128 << 20, QUICK_SYNC_MS = 1000;
+
+/** A new file below `.incoming`. */
+export interface IncomingFile {
+  readonly file: DiskFile;
+  /** Gives the work a deadline that allows for those bytes, and turns its failure into a TargetError. */
+  call(work: () => Promise<void>, unsyncedBytes: number): Promise<void>;
+  /** Gives the closed file its key, durably. */
+  publish(key: string): Promise<void>;
+  /** Closes it and removes its temporary name. It never fails. */
+  discard(): Promise<void>;
+}
+
+export class DirectoryDraft implements Draft {
+  #failure: Error | null = null;
+  #syncing = Promise.resolve();
+  #windowBytes = LEAST_WINDOW_BYTES;
+  #unsyncedBytes = 0;
+  #syncingBytes = 0;
+  #discarded: Promise<void> | undefined;
+
+  constructor(private readonly incoming: IncomingFile) {}
+
+  /** Some filesystems take a file only from front to back. */
+  async canRewrite(): Promise<boolean> {
+    await this.write(new Uint8Array(2), 0);
+    await this.#attempt((file) => file.sync());
+    await this.write(new Uint8Array(1), 0);
+    await this.#attempt((file) => file.truncate(1));
+    return this.#failure === null;
+  }
+
+  async write(data: Uint8Array, offset: number): Promise<void> {
+    // A write can wait behind the sync of the last window.
+    await this.#attempt((file) => file.write(data, offset), this.#syncingBytes);
+    this.#unsyncedBytes += data.length;
+    if (this.#unsyncedBytes < this.#windowBytes) return;
+    await this.#syncing;
+    [this.#syncingBytes, this.#unsyncedBytes] = [this.#unsyncedBytes, 0];
+    this.#syncing = this.#attempt((file) => this.#syncWindow(file), this.#syncingBytes)
+      .then(() => void (this.#syncingBytes = 0));
+  }
+
+  async #syncWindow(file: DiskFile): Promise<void> {
+    using beside = file.duplicate();
+    const began = performance.now();
+    await beside.sync();
+    await beside.dropCache();
+    this.#windowBytes = performance.now() - began < QUICK_SYNC_MS
+      ? Math.min(2 * this.#windowBytes, MOST_WINDOW_BYTES)
+      : Math.max(this.#windowBytes / 2, LEAST_WINDOW_BYTES);
+  }
+
+  async commit(key: string, size: number): Promise<void> {
+    try {
+      await this.#syncing;
+      await this.#attempt((file) => file.truncate(size), size);
+      await this.#attempt((file) => file.sync().then(() => file.close()), size);
+      if (this.#failure !== null) throw this.#failure;
+      await this.incoming.publish(key);
+    } finally {
+      await this.discard();
+    }
+  }
+
+  discard(): Promise<void> {
+    return this.#discarded ??= this.#syncing.then(() => this.incoming.discard());
+  }
+
+  async #attempt(work: (file: DiskFile) => Promise<void>, unsyncedBytes = 0): Promise<void> {
+    if (this.#failure !== null) return;
+    await this.incoming.call(() => work(this.incoming.file), unsyncedBytes).catch((e) =>
+      this.#failure ??= e
+    );
+  }
+}

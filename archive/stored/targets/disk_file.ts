@@ -1,0 +1,147 @@
+/**
+ * An open file whose calls never stop the event loop, whatever its server does.
+ *
+ * The runtime's files do not do for that: they close a duplicate of the descriptor on the main
+ * thread after every call, which on NFS waits for the server. Its foreign calls in other threads
+ * lose errno. POSIX AIO has neither fault.
+ *
+ * Invariant: the descriptor stays open, and a buffer referenced, until their calls have returned.
+ */
+
+import { constants, open } from "node:fs/promises";
+import { EIO, errnoNumber, strerror } from "../../../format/errno.ts";
+import { O_DIRECT } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { addressOf, errno, F_SETFL, libc, sysError } from "../../../fs/sys/libc.ts";
+import { PAGE } from "../../../fs/sys/memory.ts";
+
+const REQUEST = { parameters: ["buffer"], result: "i32" } as const;
+const { symbols: c } = Deno.dlopen("librt.so.1", {
+  aio_init: { parameters: ["buffer"], result: "void" },
+  aio_read: REQUEST,
+  aio_write: REQUEST,
+  aio_error: REQUEST,
+  aio_return: REQUEST,
+  aio_fsync: { parameters: ["i32", "buffer"], result: "i32" },
+  aio_suspend: { parameters: ["buffer", "i32", "pointer"], result: "i32", nonblocking: true },
+  posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32", nonblocking: true },
+  ftruncate: { parameters: ["i32", "i64"], result: "i32", nonblocking: true },
+  close: { parameters: ["i32"], result: "i32", nonblocking: true },
+});
+
+// struct aioinit. The default of 20 threads could all wait for one server.
+c.aio_init(Int32Array.of(64, 64, 0, 0, 0, 0, 1, 0));
+
+/** glibc's struct aiocb on 64-bit machines. */
+const AIOCB = { fd: 0, buffer: 16, length: 24, notify: 44, offset: 128, size: 168 };
+const SIGEV_NONE = 1;
+const F_DUPFD_CLOEXEC = 1030;
+const POSIX_FADV_DONTNEED = 4;
+
+export const CREATE_NEW = constants.O_RDWR | constants.O_CREAT | constants.O_EXCL;
+
+/** The errno of a failed call, ours or the runtime's. */
+export function errnoOfCall(e: unknown): number {
+  if (e instanceof FsError) return e.errno;
+  const { code, message } = e as { code?: string; message: string };
+  return errnoNumber(code ?? "") ?? Number(/\(os error (\d+)\)/.exec(message)?.[1] ?? EIO);
+}
+
+export const reasonOfCall = (e: unknown): string => strerror(errnoOfCall(e));
+
+type Submit = (request: Uint8Array<ArrayBuffer>) => number;
+
+async function completion(request: Uint8Array<ArrayBuffer>): Promise<number> {
+  const list = BigUint64Array.of(addressOf(request));
+  while (await c.aio_suspend(list, 1, null) !== 0); // Only a signal makes it fail.
+  const code = c.aio_error(request);
+  if (code !== 0) throw new FsError(code);
+  return c.aio_return(request);
+}
+
+export class DiskFile implements Disposable {
+  readonly #calls = new Map<Promise<number>, Uint8Array | undefined>();
+  #isDirect = false;
+
+  constructor(private fd: number) {}
+
+  /** A file that it creates is private. */
+  static async open(path: string, flags: number): Promise<DiskFile> {
+    await using handle = await open(path, flags, 0o600);
+    const fd = libc.fcntl(handle.fd, F_DUPFD_CLOEXEC, 0);
+    if (fd < 0) throw sysError(path);
+    return new DiskFile(fd);
+  }
+
+  /** The calls of one descriptor run one after another. Those of its duplicate run beside them. */
+  duplicate(): DiskFile {
+    const fd = libc.fcntl(this.fd, F_DUPFD_CLOEXEC, 0);
+    if (fd < 0) throw new FsError(errno());
+    return new DiskFile(fd);
+  }
+
+  /** Direct I/O needs whole pages. False: it is off, as on filesystems that have none. */
+  setDirect(on: boolean): boolean {
+    return this.#isDirect = libc.fcntl(this.fd, F_SETFL, on ? O_DIRECT : 0) === 0 && on;
+  }
+
+  /** Of a file that was synced. */
+  async dropCache(): Promise<void> {
+    const code = await c.posix_fadvise(this.fd, 0n, 0n, POSIX_FADV_DONTNEED);
+    if (code !== 0) throw new FsError(code);
+  }
+
+  /** Fills `into`, up to the end of the file; returns the bytes read. */
+  async read(into: Uint8Array, offset: number): Promise<number> {
+    let at = 0;
+    while (at < into.length) {
+      const count = await this.#call(c.aio_read, into.subarray(at), offset + at);
+      at += count;
+      if (count === 0 || (this.#isDirect && count % PAGE !== 0)) break;
+    }
+    return at;
+  }
+
+  async write(data: Uint8Array, offset: number): Promise<void> {
+    for (let at = 0; at < data.length;) {
+      at += await this.#call(c.aio_write, data.subarray(at), offset + at);
+    }
+  }
+
+  async sync(): Promise<void> {
+    await this.#call((request) => c.aio_fsync(constants.O_SYNC, request));
+  }
+
+  /** Any failure is EIO, since POSIX AIO has no such call. */
+  async truncate(size: number): Promise<void> {
+    if (await this.#track(c.ftruncate(this.fd, BigInt(size))) !== 0) throw new FsError(EIO);
+  }
+
+  #call(submit: Submit, buffer?: Uint8Array, offset = 0): Promise<number> {
+    const request = new Uint8Array(AIOCB.size), view = new DataView(request.buffer);
+    view.setInt32(AIOCB.fd, this.fd, true);
+    view.setBigUint64(AIOCB.buffer, buffer === undefined ? 0n : addressOf(buffer), true);
+    view.setUint32(AIOCB.length, buffer?.length ?? 0, true);
+    view.setInt32(AIOCB.notify, SIGEV_NONE, true);
+    view.setBigInt64(AIOCB.offset, BigInt(offset), true);
+    if (submit(request) !== 0) throw new FsError(errno());
+    return this.#track(completion(request), buffer);
+  }
+
+  #track(result: Promise<number>, buffer?: Uint8Array): Promise<number> {
+    const call: Promise<number> = result.finally(() => this.#calls.delete(call));
+    this.#calls.set(call, buffer);
+    return call;
+  }
+
+  async close(): Promise<void> {
+    const { fd } = this;
+    this.fd = -1;
+    await Promise.allSettled(this.#calls.keys());
+    if (fd >= 0) await c.close(fd);
+  }
+
+  [Symbol.dispose](): void {
+    void this.close();
+  }
+}

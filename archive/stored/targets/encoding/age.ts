@@ -1,0 +1,143 @@
+/**
+ * Encryption in age's format (age-encryption.org/v1). The header is the keyring's work. This file has the
+ * payload: chunks of 64 KiB under ChaCha20-Poly1305, for which the host's cipher (cipher.ts) is several
+ * times as fast as the one in age's library.
+ *
+ * Invariant: each object has a new file key, and a chunk's nonce is its number. A source is read again
+ * only for the same bytes, so no nonce encrypts two texts.
+ */
+
+import { Buffer } from "node:buffer";
+import { hkdfSync, randomBytes } from "node:crypto";
+import type { Bytes } from "../../../base/bytes.ts";
+import { DamageError } from "../../../base/errors.ts";
+import type { Source } from "../../../base/target.ts";
+import { hostCipher, TAG_BYTES } from "./cipher.ts";
+import { blocksIn, type Codec, copyOverlap, type Layout } from "./codec.ts";
+import type { Keyring } from "./keyring.ts";
+
+export const AGE_MAGIC = new TextEncoder().encode("age-encryption.org/v1\n");
+const CHUNK_BYTES = 64 << 10, SEALED_BYTES = CHUNK_BYTES + TAG_BYTES;
+const NONCE_BYTES = 16, KEY_BYTES = 32;
+/** Far more than the most recipients need. */
+const MOST_HEADER_BYTES = 16 << 10;
+const CHUNKS_PER_READ = 16;
+const NEWLINE = 0x0a;
+
+/** The chunks of a file of age. */
+export class Payload implements Layout {
+  readonly blockBytes = CHUNK_BYTES;
+  readonly blocks: number;
+  readonly #key: Uint8Array;
+  readonly #start: number;
+
+  constructor(readonly size: number, fileKey: Uint8Array, { header, nonce }: AgeHead) {
+    this.blocks = blocksIn(size, CHUNK_BYTES);
+    this.#key = new Uint8Array(hkdfSync("sha256", fileKey, nonce, "payload", KEY_BYTES));
+    this.#start = header.length + nonce.length;
+  }
+
+  startOf(chunk: number): number {
+    return this.#start + Math.min(this.size, chunk * CHUNK_BYTES) + chunk * TAG_BYTES;
+  }
+
+  /** A counter of eleven bytes, and a flag for the last chunk. */
+  #nonceOf(chunk: number): Uint8Array {
+    const nonce = Buffer.alloc(12);
+    nonce.writeUIntBE(chunk, 5, 6);
+    nonce[11] = Number(chunk === this.blocks - 1);
+    return nonce;
+  }
+
+  /** Fills `sealed`, which is as long as `data` and a tag. */
+  encode(chunk: number, data: Uint8Array, sealed: Uint8Array): void {
+    hostCipher().seal(this.#key, this.#nonceOf(chunk), data, sealed);
+  }
+
+  decode(chunk: number, sealed: Uint8Array): Uint8Array {
+    const data = hostCipher().open(this.#key, this.#nonceOf(chunk), sealed);
+    if (data !== null) return data;
+    throw new DamageError(`the encrypted chunk at byte ${this.startOf(chunk)} was changed`);
+  }
+}
+
+/** All that comes before the first chunk. */
+export interface AgeHead {
+  readonly header: Uint8Array;
+  readonly nonce: Uint8Array;
+}
+
+/** Finds only where the header ends: with the line that begins with `---`. */
+export async function readAgeHead(bytes: Bytes): Promise<AgeHead> {
+  const header = Buffer.alloc(MOST_HEADER_BYTES);
+  header.set(await bytes.take(AGE_MAGIC.length));
+  let length = AGE_MAGIC.length, line = length;
+  if (!header.subarray(0, length).equals(AGE_MAGIC)) throw new DamageError("it is not encrypted");
+  while (length < header.length) {
+    [header[length++]] = await bytes.take(1);
+    if (header[length - 1] !== NEWLINE) continue;
+    if (header.toString("latin1", line, line + 3) === "---") {
+      const nonce = new Uint8Array(await bytes.take(NONCE_BYTES));
+      return { header: header.subarray(0, length), nonce };
+    }
+    line = length;
+  }
+  throw new DamageError("its encryption header has no end");
+}
+
+/** `into` stands for the encrypted bytes from `offset` on. It may have room for only a part. */
+function sealInto(
+  into: Uint8Array,
+  offset: number,
+  payload: Payload,
+  chunk: number,
+  data: Uint8Array,
+) {
+  const from = payload.startOf(chunk) - offset, to = from + data.length + TAG_BYTES;
+  if (from >= 0 && to <= into.length) return payload.encode(chunk, data, into.subarray(from, to));
+  const sealed = new Uint8Array(to - from);
+  payload.encode(chunk, data, sealed);
+  copyOverlap(sealed, offset + from, into, offset);
+}
+
+function encryptedSource(source: Source, head: AgeHead, payload: Payload): Source {
+  const start = Buffer.concat([head.header, head.nonce]);
+  let spare: Uint8Array | null = null;
+  return {
+    size: payload.startOf(payload.blocks),
+    async read(into, offset) {
+      copyOverlap(start, 0, into, offset);
+      const buffer = spare ?? new Uint8Array(Math.min(source.size, CHUNKS_PER_READ * CHUNK_BYTES));
+      spare = null;
+      const end = Math.ceil((offset + into.length - start.length) / SEALED_BYTES);
+      let chunk = Math.max(0, Math.floor((offset - start.length) / SEALED_BYTES));
+      while (chunk < end) {
+        const first = chunk, stop = Math.min(end, first + CHUNKS_PER_READ);
+        const from = first * CHUNK_BYTES;
+        const data = buffer.subarray(0, Math.min(source.size, stop * CHUNK_BYTES) - from);
+        await source.read(data, from);
+        for (; chunk < stop; chunk++) {
+          const at = (chunk - first) * CHUNK_BYTES;
+          sealInto(into, offset, payload, chunk, data.subarray(at, at + CHUNK_BYTES));
+        }
+      }
+      spare = buffer;
+    },
+  };
+}
+
+export const ageCodec = (keyring: () => Promise<Keyring>): Codec => ({
+  magic: AGE_MAGIC,
+  prefixBytes: (decoded) =>
+    MOST_HEADER_BYTES + NONCE_BYTES + Math.ceil(decoded / CHUNK_BYTES) * SEALED_BYTES,
+  async encode(key, source) {
+    const { header, fileKey } = await (await keyring()).makeHeader(key, source.size);
+    const head = { header, nonce: randomBytes(NONCE_BYTES) };
+    return encryptedSource(source, head, new Payload(source.size, fileKey, head));
+  },
+  async readHead(key, bytes) {
+    const head = await readAgeHead(bytes);
+    const { size, fileKey } = await (await keyring()).openHeader(key, head.header);
+    return new Payload(size, fileKey, head);
+  },
+});

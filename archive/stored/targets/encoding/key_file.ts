@@ -1,0 +1,66 @@
+/**
+ * Reads the secret keys of a target from a file as `age-keygen` writes it.
+ *
+ * Invariant: no message holds any of the file's text.
+ */
+
+import { Buffer } from "node:buffer";
+import { createPrivateKey, createPublicKey, diffieHellman, type KeyObject } from "node:crypto";
+import { bech32 } from "@scure/base";
+import { ENOENT } from "../../../../format/errno.ts";
+import { TargetError } from "../../../base/errors.ts";
+import { decodeText } from "../../../base/policy/document.ts";
+import { keyBytes, PUBLIC_PREFIX } from "../../../base/policy/age_keys.ts";
+import { errnoOfCall, reasonOfCall } from "../disk_file.ts";
+
+const SECRET_PREFIX = "AGE-SECRET-KEY-";
+/** What comes before the 32 bytes of an X25519 key in the forms that the runtime takes (RFC 8410). */
+const PKCS8 = Buffer.from("302e020100300506032b656e04220420", "hex");
+const SPKI = Buffer.from("302a300506032b656e032100", "hex");
+/** Everybody's reading and writing, and the group's writing. */
+const TOO_OPEN = 0o026;
+const MOST_FILE_BYTES = 1 << 20;
+
+export class Identity {
+  readonly publicKey: string;
+  readonly #secret: KeyObject;
+
+  /** `text` is the line of the file, and `bytes` the key in it. */
+  constructor(readonly text: string, bytes: Uint8Array) {
+    const key = Buffer.concat([PKCS8, bytes]);
+    this.#secret = createPrivateKey({ key, format: "der", type: "pkcs8" });
+    const spki = createPublicKey(this.#secret).export({ format: "der", type: "spki" });
+    this.publicKey = bech32.encodeFromBytes(PUBLIC_PREFIX, spki.subarray(SPKI.length));
+  }
+
+  /** Returns what only this identity and the owner of `publicKey` can compute. */
+  sharedWith(publicKey: string): Uint8Array {
+    const key = Buffer.concat([SPKI, keyBytes(publicKey, PUBLIC_PREFIX)!]);
+    return diffieHellman({
+      privateKey: this.#secret,
+      publicKey: createPublicKey({ key, format: "der", type: "spki" }),
+    });
+  }
+}
+
+/** Returns at least one, in the order of the file. */
+export async function readIdentities(target: string, path: string): Promise<Identity[]> {
+  const fail = (why: string): never => {
+    throw new TargetError(target, "foreign", `key file ${path}: ${why}`);
+  };
+  const failed = (e: unknown): never => {
+    const advice = "put your copy of it there; for a new target, `age-keygen -o FILE` makes one";
+    return fail(errnoOfCall(e) === ENOENT ? `${reasonOfCall(e)}: ${advice}` : reasonOfCall(e));
+  };
+  const { isFile, size, mode } = await Deno.stat(path).catch(failed);
+  if (!isFile || size > MOST_FILE_BYTES) fail("expected a small file from `age-keygen`");
+  if ((mode! & TOO_OPEN) !== 0) fail("other users can read or change it: run `chmod 600` on it");
+  const lines = decodeText(await Deno.readFile(path).catch(failed)).split("\n");
+  const identities = lines.map((line) => line.trim()).flatMap((line, i) => {
+    if (line === "" || line.startsWith("#")) return [];
+    const bytes = keyBytes(line, SECRET_PREFIX) ??
+      fail(`line ${i + 1} is not a secret X25519 key of \`age-keygen\` (${SECRET_PREFIX}1…)`);
+    return [new Identity(line, bytes)];
+  });
+  return identities.length > 0 ? identities : fail("it has no key");
+}

@@ -1,0 +1,151 @@
+/**
+ * Makes and opens the headers of encrypted objects, with age's library.
+ *
+ * Anybody who knows a public key can make a file of age. So each header has a stanza of ours, which age
+ * ignores, with an HMAC for each recipient. Its key comes from X25519 between the writer's secret key and
+ * that recipient's, so a key from the safe can check it as well (docs/spec/archive-format.md).
+ *
+ * Invariants:
+ * - A header opens only if a trusted key has made it, for this object's key and size.
+ * - A key that we lack is never damage: the object may be whole, and must not be marked or removed.
+ */
+
+import { Buffer } from "node:buffer";
+import { createHmac, hkdfSync, timingSafeEqual } from "node:crypto";
+import { Decrypter, Encrypter, Stanza } from "age-encryption";
+import { DamageError, NotUnderstoodError, TargetError } from "../../../base/errors.ts";
+import { isPublicKey } from "../../../base/policy/age_keys.ts";
+import type { EncodingSettings } from "../../../base/policy/schema.ts";
+import { type Identity, readIdentities } from "./key_file.ts";
+
+const STANZA = "scoutfs/v1";
+const MAC_BYTES = 32;
+/** What the library puts behind the header of an empty file: a nonce and a tag. */
+const EMPTY_PAYLOAD_BYTES = 32;
+
+/** What our stanza says. */
+interface Origin {
+  readonly writer: string;
+  /** Of the payload. */
+  readonly size: number;
+  /** `zstd` or `none`. */
+  readonly compression: string;
+  readonly recipients: readonly string[];
+}
+
+const argumentsOf = ({ writer, size, compression, recipients }: Origin): string[] =>
+  [STANZA, writer, `${size}`, compression].concat(recipients);
+
+function originIn({ args, body }: Stanza): Origin | null {
+  const [, writer, size, compression, ...recipients] = args;
+  const isSound = recipients.length > 0 && [writer, ...recipients].every(isPublicKey) &&
+    /^(0|[1-9]\d{0,14})$/.test(size) && body.length === recipients.length * MAC_BYTES;
+  return isSound ? { writer, size: Number(size), compression, recipients } : null;
+}
+
+/** `shared`: the secret between the writer and `recipient`. */
+function macOf(
+  shared: Uint8Array,
+  recipient: string,
+  { origin, key, fileKey }: { origin: Origin; key: string; fileKey: Uint8Array },
+): Uint8Array {
+  const macKey = hkdfSync("sha256", shared, `${origin.writer} ${recipient}`, STANZA, MAC_BYTES);
+  return createHmac("sha256", new Uint8Array(macKey)).update(fileKey)
+    .update(`${argumentsOf(origin).join(" ")}\n${key}`).digest();
+}
+
+export class Keyring {
+  /** The public keys that new objects are encrypted for. The first is the writer's. */
+  readonly recipients: readonly string[];
+  readonly #compression: string;
+
+  private constructor(
+    private readonly target: string,
+    private readonly settings: EncodingSettings,
+    private readonly identities: readonly Identity[],
+  ) {
+    this.recipients = [...new Set([identities[0].publicKey, ...settings.recipients ?? []])];
+    this.#compression = settings.compress ?? "none";
+  }
+
+  static async load(target: string, settings: EncodingSettings): Promise<Keyring> {
+    return new Keyring(target, settings, await readIdentities(target, settings.encrypt!));
+  }
+
+  async makeHeader(key: string, size: number) {
+    const { recipients } = this, [writer] = this.identities, encrypter = new Encrypter();
+    const origin = { writer: writer.publicKey, size, compression: this.#compression, recipients };
+    let fileKey!: Uint8Array;
+    for (const recipient of recipients) encrypter.addRecipient(recipient);
+    encrypter.addRecipient({
+      wrapFileKey(drawn) {
+        fileKey = drawn;
+        const macs = recipients.map((r) =>
+          macOf(writer.sharedWith(r), r, { origin, key, fileKey })
+        );
+        return [new Stanza(argumentsOf(origin), Buffer.concat(macs))];
+      },
+    });
+    const header = (await encrypter.encrypt("")).subarray(0, -EMPTY_PAYLOAD_BYTES);
+    return { header, fileKey };
+  }
+
+  async openHeader(key: string, header: Uint8Array): Promise<Origin & { fileKey: Uint8Array }> {
+    const { stanzas, fileKey } = await this.#decrypt(header);
+    const stanza = stanzas.find(({ args }) => args[0] === STANZA);
+    const origin = stanza === undefined ? null : originIn(stanza);
+    if (origin === null) {
+      throw new DamageError("its encryption header is damaged, or was not made by this archive");
+    }
+    const identity = this.identities.find(({ publicKey }) => origin.recipients.includes(publicKey));
+    if (identity === undefined) {
+      const lacking = `${this.settings.encrypt} has no such key: add it to that file`;
+      throw this.#refusal(`${key} is encrypted for ${origin.recipients.join(" and ")}; ${lacking}`);
+    }
+    if (fileKey === null || !isGenuine(identity, stanza!.body, { origin, key, fileKey })) {
+      throw new DamageError("its encryption header was changed, or belongs to another object");
+    }
+    this.#requireExpected(key, origin);
+    return { ...origin, fileKey };
+  }
+
+  #requireExpected(key: string, { writer, compression }: Origin): void {
+    const { identities, settings: { writers = [] } } = this;
+    if (!writers.includes(writer) && !identities.some(({ publicKey }) => publicKey === writer)) {
+      const advice = "if that key was yours, add it to `writers`; if not, the object is forged";
+      throw this.#refusal(`${key} was written with the key ${writer}: ${advice}`);
+    }
+    if (compression === this.#compression) return;
+    if (compression !== "none" && compression !== "zstd") {
+      const what = `${key} has the compression ${compression}: it needs a newer scoutfs`;
+      throw new NotUnderstoodError(`target ${this.target}: ${what}`);
+    }
+    const was = compression === "none" ? "without `compress`" : 'with compress = "zstd"';
+    const advice = "to convert a target, drain it onto a new one";
+    throw this.#refusal(`it was begun ${was}: configure it so again; ${advice}`);
+  }
+
+  /** The file key is null if no identity fits or the header is damaged. */
+  async #decrypt(header: Uint8Array) {
+    const decrypter = new Decrypter(), stanzas: Stanza[] = [];
+    decrypter.addIdentity({ unwrapFileKey: (all) => (stanzas.push(...all), null) });
+    for (const { text } of this.identities) decrypter.addIdentity(text);
+    return { fileKey: await decrypter.decryptHeader(header).catch(() => null), stanzas };
+  }
+
+  #refusal(why: string): TargetError {
+    return new TargetError(this.target, "foreign", why);
+  }
+}
+
+function isGenuine(identity: Identity, macs: Uint8Array, of: Parameters<typeof macOf>[2]): boolean {
+  const at = of.origin.recipients.indexOf(identity.publicKey) * MAC_BYTES;
+  let shared: Uint8Array;
+  try {
+    shared = identity.sharedWith(of.origin.writer);
+  } catch {
+    // A point of low order, which is nobody's key.
+    return false;
+  }
+  return timingSafeEqual(macOf(shared, identity.publicKey, of), macs.subarray(at, at + MAC_BYTES));
+}

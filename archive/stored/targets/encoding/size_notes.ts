@@ -1,0 +1,51 @@
+/**
+ * The decoded size of a pack that cannot be read at once, because it is cold or on tape. A note is an
+ * empty object, `sizes/XX/ID.tar.STORED.DECODED`.
+ *
+ * Invariant: a note only saves reading the pack's head, and counts only for a pack of its stored size.
+ */
+
+import { isTargetFailure } from "../../../base/errors.ts";
+import { sourceOf, type Target } from "../../../base/target.ts";
+
+export const NOTES = "sizes/";
+const PACKS = "packs/";
+
+export const isPack = (key: string): boolean => key.startsWith(PACKS);
+
+export interface SizeNote {
+  readonly key: string;
+  readonly stored: number;
+  readonly decoded: number;
+}
+
+const prefixOf = (pack: string): string => `${NOTES}${pack.slice(PACKS.length)}.`;
+
+export const noteFor = (pack: string, stored: number, decoded: number): SizeNote => (
+  { key: `${prefixOf(pack)}${stored}.${decoded}`, stored, decoded }
+);
+
+/** There are several if an earlier attempt to store the pack was interrupted. */
+export async function notesOf(target: Target, pack: string): Promise<SizeNote[]> {
+  const prefix = prefixOf(pack), notes: SizeNote[] = [];
+  for await (const key of target.list(prefix)) {
+    const sizes = /^(\d+)\.(\d+)$/.exec(key.slice(prefix.length));
+    if (sizes !== null) notes.push({ key, stored: Number(sizes[1]), decoded: Number(sizes[2]) });
+  }
+  return notes;
+}
+
+/** Stores an object that may be there already. Returns whether it is new. */
+export async function storeOnce(
+  target: Target,
+  key: string,
+  bytes: Uint8Array = new Uint8Array(0),
+) {
+  try {
+    await target.store(key, sourceOf(bytes));
+    return true;
+  } catch (e) {
+    if (!isTargetFailure(e, "exists")) throw e;
+    return false;
+  }
+}

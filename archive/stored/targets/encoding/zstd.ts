@@ -1,0 +1,261 @@
+/**
+ * Compression: a skippable frame with a table, then a zstd frame for each MiB
+ * (docs/spec/archive-format.md). The table comes first, since a tape reads forward.
+ *
+ * A target must know an object's size before its first byte. So all frames are made beforehand, and wait
+ * in the spool. Data that does not compress is framed as it is read, and needs no room there.
+ *
+ * Invariant: no frame is unpacked to more than 1 MiB, whatever it claims.
+ */
+
+import { Buffer } from "node:buffer";
+import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import { assert } from "../../../../fs/io/errors.ts";
+import type { Bytes } from "../../../base/bytes.ts";
+import type { Spool, SpoolFile } from "../../../base/env.ts";
+import { DamageError } from "../../../base/errors.ts";
+import type { Source } from "../../../base/target.ts";
+import { blocksIn, type Codec, copyOverlap, type Layout } from "./codec.ts";
+
+const FRAME_LOG = 20, FRAME_BYTES = 1 << FRAME_LOG;
+/** More than the largest pack has. Their table fits into one chunk of age. */
+const MOST_FRAMES = 8000;
+
+export const ZSTD_MAGIC = Uint8Array.of(0x5c, 0x2a, 0x4d, 0x18);
+const TABLE_NAME = "scoutfs1";
+/** Offsets in the skippable frame. A row is a frame's length and the CRC-32 of its contents. */
+const TABLE = { length: 4, name: 8, size: 16, rows: 24 }, ROW_BYTES = 8, CRC_BYTES = 4;
+const tableBytes = (frames: number): number => TABLE.rows + frames * ROW_BYTES + CRC_BYTES;
+
+/** The magic number, and "one segment, whose size follows in four bytes" (RFC 8878, 3.1.1). */
+const RAW_FRAME_START = Uint8Array.of(0x28, 0xb5, 0x2f, 0xfd, 0xa0);
+const RAW_FRAME_HEADER = 9, RAW_BLOCK_HEADER = 3, RAW_BLOCK_BYTES = 128 << 10;
+const rawFrameBytes = (size: number): number =>
+  RAW_FRAME_HEADER + RAW_BLOCK_HEADER * blocksIn(size, RAW_BLOCK_BYTES) + size;
+
+/** A frame that saves less is stored raw. */
+const LEAST_SAVING = 1 / 64;
+const SAMPLES = 32, SAMPLE_BYTES = 1024;
+
+/** The parts of a frame that holds `data` as it is. */
+function* rawFrame(data: Uint8Array): Iterable<Uint8Array> {
+  const header = Buffer.alloc(RAW_FRAME_HEADER);
+  header.set(RAW_FRAME_START);
+  header.writeUInt32LE(data.length, RAW_FRAME_START.length);
+  yield header;
+  for (let at = 0, isLast = false; !isLast; at += RAW_BLOCK_BYTES) {
+    const block = data.subarray(at, at + RAW_BLOCK_BYTES), prefix = Buffer.alloc(RAW_BLOCK_HEADER);
+    isLast = at + block.length === data.length;
+    prefix.writeUIntLE(block.length << 3 | Number(isLast), 0, RAW_BLOCK_HEADER);
+    yield* [prefix, block];
+  }
+}
+
+/** Returns the contents if `frame` is what `rawFrame` makes of so many bytes. Zstd takes far longer. */
+function fromRawFrame(frame: Uint8Array, size: number): Uint8Array | null {
+  if (frame.length !== rawFrameBytes(size)) return null;
+  const data = new Uint8Array(size);
+  let at = 0;
+  for (const part of rawFrame(data)) {
+    const found = frame.subarray(at, at += part.length);
+    if (part.buffer === data.buffer) part.set(found);
+    else if (Buffer.compare(part, found) !== 0) return null;
+  }
+  return data;
+}
+
+/** The runtime is much slower if the result does not fit into one chunk. */
+const chunkSizeFor = (size: number): number => size + 1024;
+
+/** Returns null if that saves too little. */
+function compress(data: Uint8Array): Uint8Array | null {
+  const frame = zstdCompressSync(data, {
+    chunkSize: chunkSizeFor(data.length),
+    params: { [constants.ZSTD_c_compressionLevel]: 1 },
+  });
+  return frame.length < data.length * (1 - LEAST_SAVING) ? frame : null;
+}
+
+/** Tries a thirtieth of a frame, from all over it. */
+function mayCompress(data: Uint8Array): boolean {
+  const step = Math.max(SAMPLE_BYTES, Math.floor(data.length / SAMPLES));
+  const samples = Array.from({ length: SAMPLES }, (_, i) => data.subarray(i * step))
+    .map((rest) => rest.subarray(0, SAMPLE_BYTES));
+  return compress(Buffer.concat(samples)) !== null;
+}
+
+/** The bytes of all frames that wait in this process's spool. */
+let spooledBytes = 0;
+
+/** Frames that wait in the spool. They leave the half of it that packs are assembled in alone. */
+class SpooledFrames implements Disposable {
+  #file: SpoolFile | null = null;
+  #size = 0;
+
+  constructor(private readonly spool: Spool) {}
+
+  /** Returns where the frame is, or null if there is no room. */
+  async add(frame: Uint8Array): Promise<number | null> {
+    if (spooledBytes + frame.length > this.spool.freeBytes() / 4) return null;
+    const at = this.#size;
+    this.#size += frame.length;
+    spooledBytes += frame.length;
+    await (this.#file ??= this.spool.create()).write(frame, at);
+    return at;
+  }
+
+  read(into: Uint8Array, at: number): Promise<void> {
+    return this.#file!.read(into, at);
+  }
+
+  [Symbol.dispose](): void {
+    spooledBytes -= this.#size;
+    this.#file?.[Symbol.dispose]();
+  }
+}
+
+interface Frame {
+  /** In the encoded object. */
+  readonly at: number;
+  readonly length: number;
+  readonly crc: number;
+  readonly isRaw: boolean;
+  /** Null: it is made again when it is read. */
+  readonly spooledAt: number | null;
+}
+
+function encodeTable(size: number, frames: readonly Frame[]): Uint8Array {
+  const table = Buffer.alloc(tableBytes(frames.length)), end = table.length - CRC_BYTES;
+  table.set(ZSTD_MAGIC);
+  table.writeUInt32LE(table.length - TABLE.name, TABLE.length);
+  table.write(TABLE_NAME, TABLE.name);
+  table.writeBigUInt64LE(BigInt(size), TABLE.size);
+  frames.forEach(({ length, crc }, i) => {
+    table.writeUInt32LE(crc, table.writeUInt32LE(length, TABLE.rows + i * ROW_BYTES));
+  });
+  table.writeUInt32LE(crc32(table.subarray(0, end)), end);
+  return table;
+}
+
+/** Reads the source's part for a frame into the beginning of `buffer`, and returns it. */
+async function contentsOf(source: Source, frame: number, buffer: Uint8Array): Promise<Uint8Array> {
+  const data = buffer.subarray(0, source.size - frame * FRAME_BYTES);
+  await source.read(data, frame * FRAME_BYTES);
+  return data;
+}
+
+const frameBuffer = ({ size }: Source) => new Uint8Array(Math.min(size, FRAME_BYTES));
+
+async function makeFrames(source: Source, spooled: SpooledFrames): Promise<Frame[]> {
+  const count = blocksIn(source.size, FRAME_BYTES), frames: Frame[] = [];
+  assert(count <= MOST_FRAMES, "an object is too large to be compressed");
+  const buffer = frameBuffer(source);
+  for (let at = tableBytes(count); frames.length < count; at += frames.at(-1)!.length) {
+    const data = await contentsOf(source, frames.length, buffer);
+    const frame = frames.at(-1)?.isRaw && !mayCompress(data) ? null : compress(data);
+    frames.push({
+      at,
+      length: frame?.length ?? rawFrameBytes(data.length),
+      crc: crc32(data),
+      isRaw: frame === null,
+      // A small object is not worth a file.
+      spooledAt: frame === null || count === 1 ? null : await spooled.add(frame),
+    });
+  }
+  return frames;
+}
+
+function framedSource(source: Source, frames: readonly Frame[], spooled: SpooledFrames): Source {
+  const table = encodeTable(source.size, frames);
+  /** The frame that was made last. The next read usually begins in it. */
+  let last: { nr: number; buffer: Uint8Array; parts: Iterable<Uint8Array> } | null = null;
+  const remake = async (nr: number, into: Uint8Array, offset: number) => {
+    let own = last;
+    last = null; // Its buffer is this call's alone.
+    if (own?.nr !== nr) {
+      const buffer = own?.buffer ?? frameBuffer(source);
+      const data = await contentsOf(source, nr, buffer);
+      own = {
+        nr,
+        buffer,
+        parts: frames[nr].isRaw ? [...rawFrame(data)] : [compress(data) ?? data],
+      };
+    }
+    let { at } = frames[nr];
+    for (const part of own.parts) {
+      copyOverlap(part, at, into, offset);
+      at += part.length;
+    }
+    if (at !== frames[nr].at + frames[nr].length) {
+      throw new DamageError("it changed while it was compressed");
+    }
+    last = own;
+  };
+  return {
+    size: frames.at(-1)!.at + frames.at(-1)!.length,
+    async read(into, offset) {
+      copyOverlap(table, 0, into, offset);
+      for (const [nr, { at, length, spooledAt }] of frames.entries()) {
+        const from = Math.max(at, offset), to = Math.min(at + length, offset + into.length);
+        if (from >= to) continue;
+        if (spooledAt === null) await remake(nr, into, offset);
+        else await spooled.read(into.subarray(from - offset, to - offset), spooledAt + from - at);
+      }
+    },
+  };
+}
+
+/** Returns null if the runtime refuses the frame. One that is cut off gives fewer bytes. */
+function decompress(frame: Uint8Array, size: number): Uint8Array | null {
+  try {
+    return zstdDecompressSync(frame, {
+      chunkSize: chunkSizeFor(size),
+      maxOutputLength: Math.max(1, size),
+      // The zstd program announces up to 8 MiB where it does not know the size.
+      params: { [constants.ZSTD_d_windowLogMax]: FRAME_LOG + 3 },
+    });
+  } catch {
+    return null;
+  }
+}
+
+async function readTable(bytes: Bytes): Promise<Layout> {
+  const damage = new DamageError("its table of compressed frames is damaged");
+  const start = Buffer.from(await bytes.take(TABLE.rows));
+  const size = Number(start.readBigUInt64LE(TABLE.size)), blocks = blocksIn(size, FRAME_BYTES);
+  if (start.toString("latin1", TABLE.name, TABLE.size) !== TABLE_NAME) throw damage;
+  if (blocks > MOST_FRAMES) throw damage;
+  const rows = Buffer.from(await bytes.take(blocks * ROW_BYTES + CRC_BYTES));
+  const crc = crc32(rows.subarray(0, -CRC_BYTES), crc32(start));
+  if (crc !== rows.readUInt32LE(blocks * ROW_BYTES)) throw damage;
+  const starts = [tableBytes(blocks)];
+  for (let nr = 0; nr < blocks; nr++) {
+    const length = rows.readUInt32LE(nr * ROW_BYTES);
+    if (length === 0 || length > 2 * FRAME_BYTES) throw damage;
+    starts.push(starts[nr] + length);
+  }
+  return {
+    size,
+    blockBytes: FRAME_BYTES,
+    blocks,
+    startOf: (nr) => starts[nr],
+    decode(nr, frame) {
+      const length = Math.min(FRAME_BYTES, size - nr * FRAME_BYTES);
+      const data = fromRawFrame(frame, length) ?? decompress(frame, length);
+      const crc = rows.readUInt32LE(nr * ROW_BYTES + 4);
+      if (data?.length === length && crc32(data) === crc) return data;
+      throw new DamageError(`the frame for byte ${nr * FRAME_BYTES} does not unpack as it claims`);
+    },
+  };
+}
+
+export const zstdCodec = (spool: Spool): Codec => ({
+  magic: ZSTD_MAGIC,
+  prefixBytes: (decoded) =>
+    tableBytes(MOST_FRAMES) + Math.ceil(decoded / FRAME_BYTES) * 2 * FRAME_BYTES,
+  async encode(_key, source, resources) {
+    const spooled = resources.use(new SpooledFrames(spool));
+    return framedSource(source, await makeFrames(source, spooled), spooled);
+  },
+  readHead: (_key, bytes) => readTable(bytes),
+});

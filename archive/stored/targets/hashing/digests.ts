@@ -1,0 +1,105 @@
+/**
+ * The hash functions of a real host.
+ *
+ * A fingerprint is a GMAC under a random key that never leaves the process. Whatever the difference
+ * between two pieces of up to 4 GiB is, they get the same one with a probability below 2^-99. A CRC
+ * promises less: it cannot tell apart blocks that end in their own CRC, as those of disk images do.
+ */
+
+import { Buffer } from "node:buffer";
+import { type Digest, linkDigest, RuntimeDigest } from "../../../base/hasher.ts";
+import {
+  type ChainLink,
+  type Midstate,
+  PortableSha256,
+  type ResumableSha256,
+  stateOfWords,
+  wordsOfState,
+} from "../../../base/sha256_chain.ts";
+import { ENCRYPT, GET_TAG, must, type OpenSsl, openSsl } from "../openssl.ts";
+
+export const FINGERPRINT_KEY_BYTES = 16;
+/** One serves for all, since nobody gets to see a fingerprint. */
+const NONCE = new Uint8Array(12);
+
+/** The public `SHA256_CTX`, in words: the state, then the low and high half of the count of bits. */
+const STATE_WORDS = 8, CONTEXT_WORDS = 28;
+
+class OpenSslSha256 implements ResumableSha256 {
+  readonly #context = new Uint32Array(CONTEXT_WORDS);
+
+  constructor(private readonly ssl: OpenSsl, from: Midstate | null) {
+    must(ssl.SHA256_Init!(this.#context));
+    if (from === null) return;
+    const bits = 8 * from.bytes;
+    this.#context.set([...wordsOfState(from.state), bits % 2 ** 32, Math.floor(bits / 2 ** 32)]);
+  }
+
+  update(data: Uint8Array): void {
+    must(this.ssl.SHA256_Update!(this.#context, data, BigInt(data.length)));
+  }
+
+  state(): string {
+    return stateOfWords(this.#context.subarray(0, STATE_WORDS));
+  }
+
+  finish(): string {
+    const sum = Buffer.alloc(32);
+    must(this.ssl.SHA256_Final!(sum, this.#context));
+    return sum.toString("hex");
+  }
+}
+
+/** AES-GCM with all data as associated data, and nothing to encrypt. */
+class Gmac implements Digest {
+  readonly #context: Deno.PointerValue;
+  readonly #written = new Int32Array(1);
+
+  constructor(private readonly evp: OpenSsl, key: Uint8Array) {
+    this.#context = evp.EVP_CIPHER_CTX_new();
+    must(evp.EVP_CipherInit_ex(this.#context, evp.EVP_aes_128_gcm(), null, key, NONCE, ENCRYPT));
+  }
+
+  update(data: Uint8Array): void {
+    // An empty buffer can be a null pointer, which has another meaning.
+    if (data.length === 0) return;
+    must(this.evp.EVP_CipherUpdate(this.#context, null, this.#written, data, data.length));
+  }
+
+  finish(): string {
+    const tag = Buffer.alloc(16);
+    must(this.evp.EVP_CipherFinal_ex(this.#context, tag, this.#written));
+    must(this.evp.EVP_CIPHER_CTX_ctrl(this.#context, GET_TAG, tag.length, tag));
+    return tag.toString("hex");
+  }
+
+  [Symbol.dispose](): void {
+    this.evp.EVP_CIPHER_CTX_free(this.#context);
+  }
+}
+
+let isUsable: boolean | undefined;
+
+/** False if the host has no OpenSSL, or one whose configuration offers no AES. */
+export function hasFingerprints(): boolean {
+  if (isUsable !== undefined) return isUsable;
+  const evp = openSsl();
+  if (evp === null) return isUsable = false;
+  const cipher = evp.EVP_CIPHER_CTX_new();
+  isUsable = evp.EVP_CipherInit_ex(cipher, evp.EVP_aes_128_gcm(), null, null, null, ENCRYPT) === 1;
+  evp.EVP_CIPHER_CTX_free(cipher);
+  return isUsable;
+}
+
+export function resumeSha256(from: Midstate | null): ResumableSha256 {
+  const ssl = openSsl();
+  return ssl?.SHA256_Init ? new OpenSslSha256(ssl, from) : new PortableSha256(from);
+}
+
+export function beginSha256(link?: ChainLink): Digest {
+  if (link === undefined && !openSsl()?.SHA256_Init) return new RuntimeDigest();
+  return linkDigest(resumeSha256, link ?? { from: null, isLast: true });
+}
+
+/** Only if `hasFingerprints`: the runtime's GMAC is slower than SHA-256. */
+export const beginFingerprint = (key: Uint8Array): Digest => new Gmac(openSsl()!, key);

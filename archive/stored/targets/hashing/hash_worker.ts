@@ -1,0 +1,45 @@
+/** A thread of hash_threads.ts. It answers every order, with the checksums if that ends a stream. */
+
+import { parentPort, workerData as fingerprintKey } from "node:worker_threads";
+import { chainedTable, ChunkDigests, RuntimeDigest, separateTable } from "../../../base/hasher.ts";
+import type { ChainLink } from "../../../base/sha256_chain.ts";
+import { beginFingerprint, beginSha256, resumeSha256 } from "./digests.ts";
+
+const ALGORITHMS = {
+  sha256: (link?: ChainLink) => separateTable(() => beginSha256(link)),
+  chained: () => chainedTable(resumeSha256),
+  md5: () => separateTable(() => new RuntimeDigest("md5")),
+  fingerprint: () => separateTable(() => beginFingerprint(fingerprintKey)),
+};
+
+/** What a stream computes. */
+export interface HashKind {
+  readonly algorithm: keyof typeof ALGORITHMS;
+  /** Without it, the whole stream is one chunk. */
+  readonly chunkBytes?: number | undefined;
+  readonly link?: ChainLink | undefined;
+}
+
+export interface Order {
+  /** Of the stream. */
+  readonly id: number;
+  readonly kind: HashKind;
+  /** The next data, in the memory of the thread that asks. */
+  readonly address: bigint;
+  readonly length: number;
+  readonly isLast: boolean;
+}
+
+const streams = new Map<number, ChunkDigests>();
+
+parentPort!.on("message", ({ id, kind, address, length, isLast }: Order) => {
+  const digests = streams.get(id) ??
+    new ChunkDigests(ALGORITHMS[kind.algorithm](kind.link), kind.chunkBytes);
+  if (isLast) streams.delete(id);
+  else streams.set(id, digests);
+  if (length > 0) {
+    const pointer = Deno.UnsafePointer.create(address)!;
+    digests.update(new Uint8Array(Deno.UnsafePointerView.getArrayBuffer(pointer, length)));
+  }
+  parentPort!.postMessage(isLast ? digests.finish() : []);
+});

@@ -1,0 +1,156 @@
+/**
+ * Hashes large data in other threads. One processor hashes more slowly than a few tape drives or a fast
+ * link move data, and the main thread has to serve them all.
+ *
+ * Invariant: once `update` has ended, no thread reads the caller's buffer. So bytes that have a stream's
+ * fingerprint have its checksums, whatever that buffer held later.
+ */
+
+import { setImmediate } from "node:timers/promises";
+import { BLOCK_BYTES, giveBlockBack, takeBlock } from "../../../base/blocks.ts";
+import {
+  type Checksums,
+  type Hasher,
+  type Hashers,
+  type HashJob,
+  IN_PLACE_BYTES,
+  localHashers,
+  RuntimeDigest,
+} from "../../../base/hasher.ts";
+import { beginFingerprint, beginSha256, hasFingerprints, resumeSha256 } from "./digests.ts";
+import { FINGERPRINT_KEY, HashStream, MOST_THREADS } from "./hash_threads.ts";
+import type { HashKind } from "./hash_worker.ts";
+
+/** Below this, a message to a thread and back costs more than it saves. */
+const LEAST_BYTES = 1 << 20;
+/** About a millisecond of hashing. */
+const TURN_BYTES = 256 << 10;
+/** Below this, beginning a fingerprint costs as much as the SHA-256 that it saves. */
+const LEAST_FINGERPRINTED = 8 << 10;
+/** Of one hasher. A thread that has finished a block finds the next one waiting. */
+const BLOCKS_AT_ONCE = 3;
+
+/** Gathers the smaller parts in blocks, so that its caller reads on while they are hashed. */
+class ThreadHasher implements Hasher {
+  /** Null if the table is chained, and so ends with the checksum. */
+  readonly #whole: HashStream | null;
+  readonly #chunks: HashStream | null;
+  readonly #fingerprint: HashStream | null;
+  /** One for each block that the threads were given, oldest first. */
+  readonly #hashing: Promise<unknown>[] = [];
+  #block: Uint8Array | null = null;
+  #filled = 0;
+  #checksums: Promise<Checksums> | undefined;
+
+  constructor({ chunkBytes, isChained, link, wantsFingerprint }: HashJob) {
+    const algorithm = chunkBytes && isChained ? "chained" : "sha256";
+    this.#whole = algorithm === "chained" ? null : new HashStream({ algorithm, link });
+    this.#chunks = chunkBytes ? new HashStream({ algorithm, chunkBytes }) : null;
+    this.#fingerprint = wantsFingerprint && hasFingerprints()
+      ? new HashStream({ algorithm: "fingerprint" })
+      : null;
+  }
+
+  update(data: Uint8Array): Promise<void> {
+    return data.length >= IN_PLACE_BYTES ? this.#hashInPlace(data) : this.#gather(data);
+  }
+
+  async #hashInPlace(data: Uint8Array): Promise<void> {
+    if (this.#checksums !== undefined) return;
+    const gathered = this.#filled > 0 && this.#handOver((stream, block) => stream.add(block));
+    await Promise.all([gathered, this.#askAll((stream) => stream.add(data))]);
+  }
+
+  async #gather(data: Uint8Array): Promise<void> {
+    for (let at = 0; at < data.length;) {
+      if (this.#hashing.length === BLOCKS_AT_ONCE) await this.#hashing.shift();
+      // A caller whose write has failed meanwhile disposes of it without waiting.
+      if (this.#checksums !== undefined) return;
+      const part = data.subarray(at, at + BLOCK_BYTES - this.#filled);
+      this.#block ??= takeBlock();
+      this.#block.set(part, this.#filled);
+      this.#filled += part.length;
+      at += part.length;
+      if (this.#filled < BLOCK_BYTES) return;
+      this.#hashing.push(this.#handOver((stream, block) => stream.add(block)));
+    }
+  }
+
+  finish(): Promise<Checksums> {
+    return this.#checksums ??= this.#handOver((stream, rest) => stream.end(rest)).then(
+      ([whole, chunks, fingerprint]) => (
+        { sha256: (whole ?? chunks)!.at(-1)!, chunks, fingerprint: fingerprint?.[0] }
+      ),
+    );
+  }
+
+  /** Gives the block to each stream, and returns their answers. */
+  async #handOver<T>(give: (stream: HashStream, data: Uint8Array) => Promise<T>) {
+    const block = this.#block, data = block?.subarray(0, this.#filled) ?? new Uint8Array(0);
+    [this.#block, this.#filled] = [null, 0];
+    const answers = await this.#askAll((stream) => give(stream, data));
+    if (block !== null) giveBlockBack(block);
+    return answers;
+  }
+
+  #askAll<T>(ask: (stream: HashStream) => Promise<T>) {
+    const streams = [this.#whole, this.#chunks, this.#fingerprint];
+    return Promise.all(streams.map((one) => one ? ask(one) : undefined));
+  }
+
+  [Symbol.dispose](): void {
+    void this.finish();
+  }
+}
+
+const inThisThread = localHashers(resumeSha256, beginSha256);
+
+/** Of small data that this thread has hashed since it last let other work run. */
+let bytesInTurn = 0;
+
+/**
+ * Small data is hashed in this thread, and a pack has thousands of such members. Without pauses, each
+ * step of a reader's staging would wait for all members that one read of a pack has brought.
+ */
+function smallHasher(job: HashJob): Hasher {
+  const hasher = inThisThread.begin(job);
+  const isWorthIt = job.wantsFingerprint && job.length >= LEAST_FINGERPRINTED && hasFingerprints();
+  const gmac = isWorthIt ? beginFingerprint(FINGERPRINT_KEY) : null;
+  return {
+    update(data) {
+      gmac?.update(data);
+      return hasher.update(data);
+    },
+    async finish() {
+      const checksums = await hasher.finish(), fingerprint = gmac?.finish();
+      if ((bytesInTurn += job.length) >= TURN_BYTES) {
+        bytesInTurn = 0;
+        await setImmediate();
+      }
+      return { ...checksums, fingerprint };
+    },
+    [Symbol.dispose]: () => gmac?.[Symbol.dispose](),
+  };
+}
+
+const inOneThread = async (kind: HashKind, data: Uint8Array): Promise<string> =>
+  (await new HashStream(kind).end(data))[0];
+
+/** In hexadecimal. Leave `data` unchanged until it has ended. */
+export async function digestOf(algorithm: "sha256" | "md5", data: Uint8Array): Promise<string> {
+  if (data.length >= LEAST_BYTES) return await inOneThread({ algorithm }, data);
+  const digest = new RuntimeDigest(algorithm);
+  digest.update(data);
+  return digest.finish();
+}
+
+export const inThreads: Hashers = {
+  atOnce: MOST_THREADS,
+  begin: (job) => job.length < LEAST_BYTES ? smallHasher(job) : new ThreadHasher(job),
+  sha256Of: (data, link) =>
+    data.length < LEAST_BYTES
+      ? inThisThread.sha256Of(data, link)
+      : inOneThread({ algorithm: "sha256", link }, data),
+  beginSha256,
+  beginFingerprint: () => beginFingerprint(FINGERPRINT_KEY),
+};

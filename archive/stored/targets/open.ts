@@ -1,0 +1,96 @@
+/** Targets from their settings. Opening one touches nothing, so it cannot fail. */
+
+import type { ArchiveEnv } from "../../base/env.ts";
+import type { TargetSettings } from "../../base/policy/config.ts";
+import { isCold, type S3Settings, type TapeSettings } from "../../base/policy/schema.ts";
+import { DirectoryTarget } from "./directory.ts";
+import { EncodedTarget } from "./encoding/target.ts";
+import { inThreads } from "./hashing/hashers.ts";
+import { isCleaningCartridge } from "./tape/hardware.ts";
+import { systemHost } from "./tape/host.ts";
+import { TapeTarget } from "./tape/target.ts";
+import type { RemovableTarget } from "../../base/target.ts";
+
+interface Surroundings extends Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool"> {
+  /** This host's, for the locks of tape devices. */
+  readonly runtimeDir: string;
+}
+
+export function openTarget(
+  name: string,
+  settings: TargetSettings,
+  env: Surroundings,
+): RemovableTarget {
+  const target = openEncoded(name, settings, env);
+  if (!("s3" in settings) || settings.ignore_writes === undefined) return target;
+  const unfiltered = openEncoded(name, { ...settings, ignore_writes: undefined }, env);
+  const both = new DisposableStack();
+  both.use(unfiltered);
+  both.defer(target[Symbol.dispose].bind(target));
+  return Object.assign(target, { unfiltered, [Symbol.dispose]: () => both.dispose() });
+}
+
+function openEncoded(
+  name: string,
+  settings: TargetSettings,
+  env: Surroundings,
+): RemovableTarget {
+  const target = openPlain(name, settings, env);
+  if (settings.encrypt === undefined && settings.compress === undefined) return target;
+  return new EncodedTarget(target, settings, { ...env, notesSizes: !("directory" in settings) });
+}
+
+function openPlain(name: string, settings: TargetSettings, env: Surroundings): RemovableTarget {
+  if ("drives" in settings) return openTapes(name, settings, env);
+  return "s3" in settings
+    ? lazyS3(name, settings, env)
+    : new DirectoryTarget(name, settings.directory);
+}
+
+export const openTapes = (name: string, settings: TapeSettings, env: Surroundings): TapeTarget =>
+  new TapeTarget({
+    ...env,
+    name,
+    hashers: inThreads,
+    host: systemHost(settings, env.runtimeDir),
+    owns: (barcode) =>
+      !isCleaningCartridge(barcode) && settings.barcodes.some((pattern) => pattern.test(barcode)),
+    saveEveryMs: settings.save_every,
+    writeDrives: settings.write_drives ?? settings.drives.length,
+  });
+
+/** The SDK takes longer to load than many commands take to run. */
+function lazyS3(name: string, settings: S3Settings, env: Surroundings): RemovableTarget {
+  const { lock_for: lockMs } = settings;
+  let target: RemovableTarget | undefined;
+  const loaded = async (): Promise<RemovableTarget> => {
+    const Bucket = lockMs === undefined
+      ? (await import("./s3/bucket.ts")).S3Target
+      : (await import("./s3/locked_bucket.ts")).LockedS3Target;
+    return target ??= new Bucket(name, settings, env);
+  };
+  return {
+    name,
+    isCold: isCold(settings),
+    readCost: isCold(settings) ? "thaw" : "request",
+    locks: lockMs === undefined ? undefined : {
+      lockMs,
+      lockedUntil: async (key) => (await loaded()).locks!.lockedUntil(key),
+      async *objects(prefix, after) {
+        yield* (await loaded()).locks!.objects(prefix, after);
+      },
+    },
+    prepare: async () => (await loaded()).prepare(),
+    store: async (key, source) => (await loaded()).store(key, source),
+    sizeOf: async (key) => (await loaded()).sizeOf(key),
+    async *read(key, options) {
+      yield* (await loaded()).read(key, options);
+    },
+    thaw: async (key) => (await loaded()).thaw(key),
+    async *list(prefix, after) {
+      yield* (await loaded()).list(prefix, after);
+    },
+    remove: async (key) => (await loaded()).remove(key),
+    [Symbol.dispose]: () => target?.[Symbol.dispose](),
+  };
+}

@@ -1,0 +1,53 @@
+/** The host's OpenSSL, which encrypts and hashes faster than the runtime. A host need not have it. */
+
+import { assert } from "../../../fs/io/errors.ts";
+
+const LIBRARIES = ["libcrypto.so.3", "libcrypto.so.1.1"];
+const EVP = {
+  EVP_aes_128_gcm: { parameters: [], result: "pointer" },
+  EVP_chacha20_poly1305: { parameters: [], result: "pointer" },
+  EVP_CIPHER_CTX_new: { parameters: [], result: "pointer" },
+  EVP_CIPHER_CTX_free: { parameters: ["pointer"], result: "void" },
+  EVP_CIPHER_CTX_ctrl: { parameters: ["pointer", "i32", "i32", "buffer"], result: "i32" },
+  EVP_CipherInit_ex: {
+    parameters: ["pointer", "pointer", "pointer", "buffer", "buffer", "i32"],
+    result: "i32",
+  },
+  EVP_CipherUpdate: { parameters: ["pointer", "buffer", "buffer", "buffer", "i32"], result: "i32" },
+  EVP_CipherFinal_ex: { parameters: ["pointer", "buffer", "buffer"], result: "i32" },
+  // EVP hides the state of a hash. OpenSSL 3 can be built without these older calls.
+  SHA256_Init: { parameters: ["buffer"], result: "i32", optional: true },
+  SHA256_Update: { parameters: ["buffer", "buffer", "usize"], result: "i32", optional: true },
+  SHA256_Final: { parameters: ["buffer", "buffer"], result: "i32", optional: true },
+  OPENSSL_init_crypto: { parameters: ["u64", "pointer"], result: "i32" },
+} as const;
+
+export const GET_TAG = 0x10, SET_TAG = 0x11;
+export const DECRYPT = 0, ENCRYPT = 1;
+const OPENSSL_INIT_NO_ATEXIT = 0x80000n;
+
+export type OpenSsl = Deno.DynamicLibrary<typeof EVP>["symbols"];
+
+let loaded: OpenSsl | null | undefined;
+
+function load(): OpenSsl | null {
+  for (const name of LIBRARIES) {
+    try {
+      return Deno.dlopen(name, EVP).symbols;
+    } catch {
+      continue; // It is not installed.
+    }
+  }
+  return null;
+}
+
+/** Null if the host has none. */
+export function openSsl(): OpenSsl | null {
+  if (loaded !== undefined) return loaded;
+  loaded = load();
+  // Or it frees its tables when the process exits, while other threads may still be hashing.
+  loaded?.OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, null);
+  return loaded;
+}
+
+export const must = (result: number): void => assert(result === 1, "a call of OpenSSL has failed");

@@ -1,0 +1,201 @@
+/** A bucket, or a prefix in one, as a target. */
+
+import { isCold, type S3Settings } from "../../../base/policy/schema.ts";
+import { DAY_MS } from "../../../base/policy/units.ts";
+import { survivable } from "../../../base/errors.ts";
+import { isKey } from "../../../base/keys.ts";
+import { probeKey, proveTarget } from "../probe.ts";
+import { ScopedReader } from "../scope.ts";
+import {
+  type ReadCost,
+  type ReadOptions,
+  type RemovableTarget,
+  type Source,
+} from "../../../base/target.ts";
+import { UNCONDITIONAL } from "./advice.ts";
+import {
+  Connection,
+  except,
+  isReply,
+  mayBeOfObject,
+  type Patience,
+  type S3Env,
+} from "./connection.ts";
+import { download } from "./download.ts";
+import { PART_BYTES } from "./part_buffers.ts";
+import { Thaws } from "./thaws.ts";
+import { Trial } from "./trial.ts";
+import { PACKS, Upload } from "./upload.ts";
+
+export class S3Target implements RemovableTarget {
+  readonly isCold: boolean;
+  readonly readCost: ReadCost;
+  protected readonly connection: Connection;
+  readonly #thaws: Thaws;
+  readonly #storing = new Map<string, Promise<void>>();
+  readonly #reader = new ScopedReader({
+    hasCache: false,
+    read: (key, options) => this.#read(key, options),
+    sizeOf: (key) => this.#sizeOf(key),
+    firstKeys: async (prefix, count) =>
+      [...await this.#latestKeys(prefix, undefined, count)].filter(isKey),
+    mayBeOfObject,
+  });
+  #sweptAt = 0;
+
+  constructor(
+    readonly name: string,
+    settings: S3Settings,
+    env: S3Env,
+    patience?: Patience,
+  ) {
+    this.isCold = isCold(settings);
+    this.readCost = this.isCold ? "thaw" : "request";
+    this.connection = new Connection(name, settings, env, patience);
+    this.#thaws = new Thaws(this.connection, (key) => this.versionOf(key));
+  }
+
+  async prepare(): Promise<void> {
+    const connection = this.connection, key = probeKey();
+    await this.ensureBucket();
+    await proveTarget(this, key, `it overwrites objects; ${UNCONDITIONAL}`);
+    await new Trial(this, connection, this.#thaws).run();
+  }
+
+  protected async ensureBucket(ObjectLockEnabledForBucket?: true): Promise<void> {
+    const { connection } = this,
+      input = { Bucket: connection.address.bucket, ObjectLockEnabledForBucket };
+    if (await this.#latestKeys(probeKey()).catch(except("NoSuchBucket")) !== null) return;
+    await connection.request("create", "", (s3) => s3.createBucket(input))
+      // The reply to an earlier try was lost.
+      .catch(except("BucketAlreadyOwnedByYou"));
+  }
+
+  async remove(key: string): Promise<void> {
+    const object = this.connection.object(key);
+    await this.connection.request("remove", key, (s3) => s3.deleteObject(object))
+      .catch(except("NoSuchKey"));
+  }
+
+  async store(key: string, source: Source): Promise<void> {
+    // Without If-None-Match, this is all that keeps two stores of this process apart.
+    while (this.#storing.has(key)) await Promise.allSettled([this.#storing.get(key)]);
+    const upload = this.upload(key, source).finally(() => this.#storing.delete(key));
+    this.#storing.set(key, upload);
+    await upload;
+    // The object is stored, whether or not these keys may tidy up.
+    if (source.size > PART_BYTES) await this.#sweep().catch(() => {});
+  }
+
+  protected upload(key: string, source: Source): Promise<void> {
+    return new Upload(this.connection, key, source).run();
+  }
+
+  /** The id of the version that is the object. Undefined: the latest. */
+  protected versionOf(_key: string): Promise<string | undefined> {
+    return Promise.resolve(undefined);
+  }
+
+  /** Aborts the uploads that crashes left: their parts are paid for. */
+  async #sweep(): Promise<void> {
+    const { connection } = this, { bucket: Bucket, prefix } = connection.address;
+    if (this.#sweptAt > Date.now() - DAY_MS) return;
+    this.#sweptAt = Date.now();
+    const { Uploads = [] } = await connection.request(
+      "abort uploads in",
+      PACKS,
+      (s3) => s3.listMultipartUploads({ Bucket, Prefix: prefix + PACKS }),
+    );
+    // By the server's clock. Ours may be ahead, and would take the uploads of other hosts for old.
+    const before = Date.now() + connection.skewMs - DAY_MS;
+    for (const { Key, UploadId } of Uploads.filter(({ Initiated }) => Number(Initiated) < before)) {
+      await connection
+        .request(
+          "abort uploads in",
+          PACKS,
+          (s3) => s3.abortMultipartUpload({ Bucket, Key, UploadId }),
+        )
+        .catch(survivable);
+    }
+  }
+
+  sizeOf(key: string): Promise<number> {
+    return this.#reader.sizeOf(key);
+  }
+
+  async #sizeOf(key: string): Promise<number> {
+    const size = (await this.connection.head(key))?.ContentLength;
+    if (size !== undefined) return size;
+    // A bare 404 may be a proxy's, or mean the bucket.
+    if (!(await Array.fromAsync(this.list(key))).includes(key)) {
+      throw this.connection.failure(`${key} is missing`, "missing");
+    }
+    // It may have been stored between the two requests.
+    const stored = (await this.connection.head(key))?.ContentLength;
+    if (stored !== undefined) return stored;
+    throw this.connection.failure(`${key} is listed, but the server gives no size for it`);
+  }
+
+  read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array> {
+    return this.#reader.read(key, options);
+  }
+
+  async *#read(key: string, { range, uncached }: ReadOptions): AsyncIterable<Uint8Array> {
+    await this.#thaws.requireReadable(key);
+    // A pack that cannot be read back is stored again. Other readers have further copies to try.
+    const outlastsThrottling = uncached === true && key.startsWith(PACKS);
+    const options = { outlastsThrottling, version: await this.versionOf(key) };
+    try {
+      for await (const chunk of download(this.connection, key, range, options)) {
+        this.#thaws.forget(key);
+        yield chunk;
+      }
+    } catch (e) {
+      // Whatever class was configured: the bucket's lifecycle rules move objects too.
+      throw isReply(e, "InvalidObjectState") ? await this.#thaws.refusal(key) : e;
+    }
+  }
+
+  thaw(key: string): Promise<void> {
+    return this.#thaws.order(key);
+  }
+
+  /** Gathers all pages first: rclone sorts by time, and may give a key twice. */
+  /**
+   * Servers ignore `StartAfter`, or answer it with too little. So a listing that begins just before
+   * `after` is believed only if it has that key.
+   */
+  async *list(wanted: string, after = ""): AsyncIterable<string> {
+    const later = after === "" ? null : await this.keys(wanted, after.slice(0, -1));
+    const keys = later?.has(after) ? later : await this.keys(wanted);
+    yield* [...keys].filter((key) => isKey(key) && key > after).sort();
+  }
+
+  protected keys(wanted: string, after?: string): Promise<Set<string>> {
+    return this.#latestKeys(wanted, after);
+  }
+
+  /** With `MaxKeys`, it stops when it has so many. */
+  async #latestKeys(wanted: string, after?: string, MaxKeys?: number): Promise<Set<string>> {
+    const { bucket: Bucket, prefix } = this.connection.address;
+    const keys = new Set<string>();
+    let ContinuationToken: string | undefined;
+    for (;;) {
+      const StartAfter = after === undefined || ContinuationToken ? undefined : prefix + after;
+      const input = { Bucket, Prefix: prefix + wanted, StartAfter, ContinuationToken, MaxKeys };
+      const page = await this.connection.request("list", wanted, async (s3) => {
+        const page = await s3.listObjectsV2(input, this.connection.longWait(s3, "list"));
+        const next = page.NextContinuationToken;
+        if (page.IsTruncated === false || (next && next !== ContinuationToken)) return page;
+        throw new Error("the reply is not a whole list");
+      });
+      for (const { Key = "" } of page.Contents ?? []) keys.add(Key.slice(prefix.length));
+      if (page.IsTruncated === false || keys.size >= (MaxKeys ?? Infinity)) return keys;
+      ContinuationToken = page.NextContinuationToken;
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.connection[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,183 @@
+/**
+ * Reading from a bucket. A transfer that breaks off goes on where it was. A long range is read in
+ * parts, of which the following ones are fetched meanwhile: one connection does not fill a long line.
+ */
+
+import type { S3 } from "@aws-sdk/client-s3";
+import type { Range } from "../../../../fs/live/volume.ts";
+import { BrokenBodyError, type Connection, except, type RequestOptions } from "./connection.ts";
+import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
+import { PACKS } from "./upload.ts";
+
+const CHUNK = 1 << 20;
+const NOTHING: Uint8Array = new Uint8Array(0);
+/** It doubles with each part, so that on a slow line the first bytes do not share it with many. */
+const FIRST_PARTS_AHEAD = 3;
+
+/** A transfer that broke off after so many bytes goes on, and that is not counted as a retry. */
+const LEAST_PROGRESS = 64 << 10;
+
+interface DownloadOptions extends RequestOptions {
+  readonly version: string | undefined;
+}
+
+/** A part that is being fetched into a shared buffer. */
+interface PartAhead {
+  readonly transfer: Transfer;
+  readonly buffer: Uint8Array;
+  readonly filled: Promise<Uint8Array>;
+}
+
+/** Chunks that are each good until the next is asked for. */
+export async function* download(
+  connection: Connection,
+  key: string,
+  range: Range | undefined,
+  options: DownloadOptions,
+): AsyncIterable<Uint8Array> {
+  const { buffers } = connection, ahead: PartAhead[] = [];
+  // Other objects are small, and are read without a range.
+  const partBytes = range !== undefined || key.startsWith(PACKS) ? PART_BYTES : Infinity;
+  let at = range?.offset ?? 0, end = at + (range?.length ?? Infinity), most = FIRST_PARTS_AHEAD;
+  const nextTransfer = () =>
+    new Transfer(connection, key, at, at = Math.min(end, at + partBytes), options);
+  const fetchAhead = () => {
+    for (let buffer; at < end && ahead.length < most && (buffer = buffers.take()) !== null;) {
+      const transfer = nextTransfer(), filled = transfer.fill(buffer);
+      filled.catch(() => {}); // Thrown where it is awaited.
+      ahead.push({ transfer, buffer, filled });
+    }
+  };
+  try {
+    while (at < end) {
+      using transfer = nextTransfer();
+      const buffer = new Uint8Array(Math.min(CHUNK, transfer.bytesLeft));
+      do {
+        const chunk = await transfer.fill(buffer);
+        // Only now: the first reply tells the object's size, and that it can be read at all.
+        end = Math.min(end, transfer.objectEnd);
+        fetchAhead();
+        if (chunk.length > 0) yield chunk;
+      } while (transfer.bytesLeft > 0);
+      while (ahead.length > 0) {
+        most = Math.min(2 * most, PARTS_AT_ONCE);
+        fetchAhead();
+        const part = await ahead[0].filled;
+        for (let from = 0; from < part.length; from += CHUNK) {
+          yield part.subarray(from, from + CHUNK);
+        }
+        buffers.giveBack(ahead.shift()!.buffer);
+        fetchAhead();
+      }
+    }
+  } finally {
+    for (const { transfer, buffer, filled } of ahead) {
+      transfer[Symbol.dispose]();
+      // Not awaited: a silent server must not keep the reader from the next copy.
+      Promise.allSettled([filled]).then(() => buffers.giveBack(buffer));
+    }
+  }
+}
+
+function brokenBody(cause: Error): never {
+  throw new BrokenBodyError(cause.message, { cause });
+}
+
+/** One range of an object, by one request if nothing breaks. */
+class Transfer implements Disposable {
+  /** Infinity until a reply has told it. */
+  objectEnd = Infinity;
+  readonly #object: ReturnType<Connection["object"]>;
+  #reader: ReadableStreamDefaultReader<Uint8Array> | null = null;
+  #unused = NOTHING;
+  #isDisposed = false;
+
+  constructor(
+    private readonly connection: Connection,
+    private readonly key: string,
+    private at: number,
+    private readonly end: number,
+    private readonly options: DownloadOptions,
+  ) {
+    this.#object = connection.object(key);
+  }
+
+  get bytesLeft(): number {
+    return this.#isDisposed ? 0 : Math.min(this.end, this.objectEnd) - this.at;
+  }
+
+  /** Returns the part of `buffer` that has the next bytes: all of it, unless the range ends. */
+  async fill(buffer: Uint8Array): Promise<Uint8Array> {
+    const start = this.at;
+    const attempt = async (s3: S3) => {
+      for (let from = this.at; this.bytesLeft > 0; from = this.at) {
+        try {
+          return await this.#receive(this.#reader ?? await this.#open(s3), buffer, start);
+        } catch (e) {
+          this.#hangUp();
+          if (this.at - from < LEAST_PROGRESS) throw e;
+        }
+      }
+    };
+    const reply = await this.connection.request("read", this.key, attempt, this.options)
+      .catch(except(416));
+    if (reply === null) this.objectEnd = this.at;
+    return buffer.subarray(0, this.at - start);
+  }
+
+  async #open(s3: S3): Promise<ReadableStreamDefaultReader<Uint8Array>> {
+    const last = this.end === Infinity ? "" : this.end - 1;
+    const Range = this.at === 0 && last === "" ? undefined : `bytes=${this.at}-${last}`;
+    const { Body, ContentLength, ContentRange } = await s3.getObject({
+      ...this.#object,
+      VersionId: this.options.version,
+      Range,
+    });
+    this.#reader = Body!.transformToWebStream().getReader();
+    const [, first, size] = /^bytes (\d+)-\d+\/(\d+)$/.exec(ContentRange ?? "") ?? [];
+    if (Range === undefined) this.objectEnd = ContentLength ?? Infinity;
+    // Not by the status: rclone answers a range with 200.
+    else if (+first === this.at) this.objectEnd = +size;
+    else if (this.at === 0 && ContentLength === 0) this.objectEnd = 0;
+    else {
+      const why = `the server ignored the range that was asked of ${this.key}`;
+      throw this.connection.failure(`${why}; if s3 names a proxy, let it pass the Range header on`);
+    }
+    return this.#reader;
+  }
+
+  /** `start`: the offset in the object at which `buffer` begins. */
+  async #receive(
+    reader: ReadableStreamDefaultReader<Uint8Array>,
+    buffer: Uint8Array,
+    start: number,
+  ): Promise<void> {
+    for (let room; (room = Math.min(this.bytesLeft, start + buffer.length - this.at)) > 0;) {
+      const bytes = this.#unused.length > 0
+        ? this.#unused
+        : (await reader.read().catch(brokenBody)).value;
+      if (bytes === undefined) {
+        if (this.#isDisposed) break;
+        if (this.bytesLeft !== Infinity) throw new BrokenBodyError("the reply was cut short");
+        this.objectEnd = this.at;
+        return;
+      }
+      const used = bytes.subarray(0, room);
+      buffer.set(used, this.at - start);
+      this.at += used.length;
+      this.#unused = bytes.subarray(used.length);
+    }
+    if (this.bytesLeft === 0) this.#hangUp();
+  }
+
+  #hangUp(): void {
+    this.#reader?.cancel().catch(() => {}); // It repeats the failure of a read.
+    this.#reader = null;
+    this.#unused = NOTHING;
+  }
+
+  [Symbol.dispose](): void {
+    this.#isDisposed = true;
+    this.#hangUp();
+  }
+}

@@ -1,0 +1,170 @@
+/**
+ * The SDK's requests over the runtime's `fetch`, which can take a site's CA and follows the variables that
+ * name a proxy. It makes two copies of each body, so large ones go over node:http where they can.
+ *
+ * Invariants: requests go to the endpoint alone, since no redirect is followed; every wait for the
+ * server has a deadline; the server's certificate is always checked.
+ */
+
+import http from "node:http";
+import https from "node:https";
+import { Readable } from "node:stream";
+import { slowestMs } from "../../../base/slowest.ts";
+import { proxyVariableFor } from "./proxy.ts";
+
+const LARGE_BYTES = 1 << 20;
+/** TLS encrypts each write into a copy. */
+const WRITE_BYTES = 256 << 10;
+
+interface SignedRequest {
+  readonly method: string;
+  readonly path: string;
+  readonly query: Readonly<Record<string, string>>;
+  readonly headers: Readonly<Record<string, string>>;
+  readonly body?: string | Uint8Array<ArrayBuffer>;
+}
+
+interface Outgoing extends Pick<SignedRequest, "method" | "headers"> {
+  readonly body: NonNullable<SignedRequest["body"]> | null;
+  readonly signal: AbortSignal;
+}
+
+interface Reply {
+  readonly statusCode: number;
+  readonly headers: Record<string, string>;
+  readonly body: ReadableStream<Uint8Array> | null;
+}
+
+/** Of a request that a healthy server may work on in silence for longer than the deadline. */
+export interface LongWait {
+  /** Asked after each deadline that has passed: whether to wait for one more. */
+  goesOn(waitedMs: number): Promise<boolean>;
+  /** The server may send its headers at once, and the result much later. */
+  readonly coversBody: boolean;
+}
+
+/** The SDK hands a call's options on to `handle`. */
+export interface WaitOptions {
+  /** Never set. The SDK's type takes no options that have nothing in common with its own. */
+  readonly requestTimeout?: never;
+  readonly longWait?: LongWait;
+}
+
+/** The deadline of a request has passed. */
+export class SilenceError extends Error {}
+
+const mentions = (e: unknown, word: string): boolean =>
+  e instanceof Error && (e.message.includes(word) || mentions(e.cause, word));
+
+export class Transport {
+  readonly #client: Deno.HttpClient;
+  readonly #agent: http.Agent;
+  /** Which requests go over node:http. Each way accepts some certificates that the other cannot judge. */
+  #byAgent: "large" | "all" | "none";
+
+  constructor(
+    private readonly endpoint: string,
+    private readonly caCerts: string[],
+    private readonly deadlineMs: number,
+  ) {
+    this.#client = Deno.createHttpClient({ caCerts, http2: false });
+    const tls = { rejectUnauthorized: true, ...caCerts.length > 0 && { ca: caCerts } };
+    this.#agent = new (moduleFor(endpoint).Agent)({ keepAlive: true, ...tls });
+    this.#byAgent = proxyVariableFor(endpoint) === null ? "large" : "none";
+  }
+
+  async handle({ method, path, query, headers, body }: SignedRequest, options: WaitOptions = {}) {
+    const ending = new AbortController(), began = performance.now(), { longWait } = options;
+    const inTime = <T>(wait: Promise<T>, ms: number, long?: LongWait): Promise<T> => {
+      const since = performance.now();
+      let isOver = false;
+      const expire = async () => {
+        const goesOn = await long?.goesOn(performance.now() - began);
+        if (isOver) return;
+        const seconds = Math.round((performance.now() - since) / 1000);
+        if (goesOn) timer = setTimeout(expire, this.deadlineMs);
+        else ending.abort(new SilenceError(`no reply for ${seconds} s`));
+      };
+      let timer = setTimeout(expire, ms);
+      return wait.catch((e) => Promise.reject(ending.signal.reason ?? e)).finally(() => {
+        isOver = true;
+        clearTimeout(timer);
+      });
+    };
+    const search = Object.entries(query).map((pair) => pair.map(encodeURIComponent).join("="));
+    const sent = this.#send(
+      `${this.endpoint}${path}${search.length > 0 ? "?" : ""}${search.join("&")}`,
+      {
+        method,
+        headers: { ...headers, "accept-encoding": "identity" },
+        body: body ?? null,
+        signal: ending.signal,
+      },
+    );
+    const reply = await inTime(sent, this.deadlineMs + slowestMs(body?.length ?? 0), longWait);
+    const reader = reply.body?.getReader(), forBody = longWait?.coversBody ? longWait : undefined;
+    const stream = new ReadableStream<Uint8Array>({
+      pull: async (to) => {
+        const chunk = reader && (await inTime(reader.read(), this.deadlineMs, forBody)).value;
+        if (chunk === undefined) to.close();
+        else to.enqueue(chunk);
+      },
+      cancel: () => reader?.cancel(),
+    }, { highWaterMark: 0 });
+    return { response: { ...reply, body: stream } };
+  }
+
+  async #send(url: string, outgoing: Outgoing): Promise<Reply> {
+    if (this.#byAgent === "all") return sendBy(this.#agent, url, outgoing);
+    if (this.#byAgent === "large" && (outgoing.body?.length ?? 0) >= LARGE_BYTES) {
+      try {
+        return await sendBy(this.#agent, url, outgoing);
+      } catch (e) {
+        // Only `fetch` knows the authorities of DENO_CERT, and the public ones beside `ca`.
+        if (!mentions(e, "certificate")) throw e;
+        this.#byAgent = "none";
+      }
+    }
+    try {
+      const reply = await fetch(url, { ...outgoing, redirect: "manual", client: this.#client });
+      const { status: statusCode, headers, body } = reply;
+      return { statusCode, headers: Object.fromEntries(headers), body };
+    } catch (e) {
+      // `fetch` refuses a server's certificate that is marked CA:TRUE, as `openssl req -x509` marks
+      // them, even if it is trusted. node:https takes one that is in `ca`, and checks name and dates.
+      if (this.caCerts.length === 0 || !mentions(e, "CaUsedAsEndEntity")) throw e;
+      this.#byAgent = "all";
+      return sendBy(this.#agent, url, outgoing);
+    }
+  }
+
+  destroy(): void {
+    this.#client.close();
+    this.#agent.destroy();
+  }
+}
+
+const moduleFor = (url: string) => url.startsWith("https:") ? https : http;
+
+function* writesOf(body: Uint8Array): Iterable<Uint8Array> {
+  for (let at = 0; at < body.length; at += WRITE_BYTES) yield body.subarray(at, at + WRITE_BYTES);
+}
+
+async function sendBy(agent: http.Agent, url: string, outgoing: Outgoing): Promise<Reply> {
+  const { body, ...options } = outgoing;
+  const reply = await new Promise<http.IncomingMessage>((resolve, reject) => {
+    const request = moduleFor(url).request(url, { ...options, agent }, resolve).on("error", reject);
+    if (body instanceof Uint8Array) Readable.from(writesOf(body)).pipe(request);
+    else request.end(body ?? undefined);
+  });
+  // The SDK does not read a body that is empty, and the connection is free only once it was read.
+  const isEmpty = options.method === "HEAD" || reply.statusCode === 204 ||
+    reply.headers["content-length"] === "0";
+  if (isEmpty) reply.resume();
+  const headers = Object.entries(reply.headers).map(([name, value]) => [name, `${value}`]);
+  return {
+    statusCode: reply.statusCode!,
+    headers: Object.fromEntries(headers),
+    body: isEmpty ? null : ReadableStream.from<Uint8Array>(reply),
+  };
+}

@@ -1,0 +1,89 @@
+/**
+ * What `init` tries on a bucket beyond `proveTarget`: storing packs in their class, and all that
+ * getting them back needs. What it cannot try, it says.
+ */
+
+import { isColdFailure, isTargetFailure } from "../../../base/errors.ts";
+import { readRange, type RemovableTarget, sourceOf } from "../../../base/target.ts";
+import { probeKey } from "../probe.ts";
+import { type Connection, except, isReply } from "./connection.ts";
+import type { Thaws } from "./thaws.ts";
+import { PACKS, Upload } from "./upload.ts";
+
+const PROBE = sourceOf(new Uint8Array(100));
+
+/** For `catch`, after a removal that the keys or a lock may forbid. */
+export function falseIfKept(e: unknown): false {
+  if (!isReply(e, 403) && !isTargetFailure(e, "locked")) throw e;
+  return false;
+}
+
+export class Trial {
+  constructor(
+    private readonly target: RemovableTarget,
+    private readonly connection: Connection,
+    private readonly thaws: Thaws,
+  ) {}
+
+  async run(): Promise<void> {
+    await this.#withPack(PACKS + probeKey(), { inParts: true });
+    if (this.target.isCold) await this.#tryWrongChecksums();
+    // In a folder as packs are, since a bucket's policy may go by the key.
+    const key = `${PACKS}00/${probeKey()}`;
+    const isRemoved = await this.#withPack(key, { inParts: false }, () => this.#tryReading(key));
+    if (isRemoved) return;
+    this.connection.note(
+      "the keys may not delete, so the objects named probe-* stay, and reclaiming needs s3:DeleteObject",
+    );
+  }
+
+  /** Stores a small object as a pack is stored. False: the keys may not remove it afterwards. */
+  async #withPack(
+    key: string,
+    { inParts, summed }: { inParts: boolean; summed?: (body: Uint8Array) => Uint8Array },
+    use?: () => Promise<void>,
+  ): Promise<boolean> {
+    await new Upload(this.connection, key, PROBE, { summed }).run(inParts);
+    const [used] = await Promise.allSettled([use?.()]);
+    // Keys that may not delete are good keys for an archive.
+    const isRemoved = await this.target.remove(key).then(() => true, falseIfKept);
+    if (used.status === "rejected") throw used.reason;
+    return isRemoved;
+  }
+
+  /** A cold copy is never read back: the server's check is all that verifies it. */
+  async #tryWrongChecksums(): Promise<void> {
+    const { connection } = this, summed = (body: Uint8Array) => body.subarray(1);
+    for (const inParts of [false, true]) {
+      const stored = this.#withPack(PACKS + probeKey(), { inParts, summed });
+      if (await stored.catch(except(400)) === null) continue;
+      const advice = connection.settings.checksum === "md5"
+        ? "set class to one that can be read at once, and leave out cold"
+        : 'try checksum = "md5"';
+      throw connection.failure(
+        `the server accepts a wrong checksum, so cold copies cannot be verified; ${advice}`,
+      );
+    }
+  }
+
+  async #tryReading(key: string): Promise<void> {
+    const { target, connection } = this, { thaw_tier } = connection.settings;
+    const isFrozen = await readRange(target, key, { offset: 0, length: PROBE.size })
+      .then(() => false, (e) => isColdFailure(e) || Promise.reject(e));
+    if (!isFrozen) {
+      const needs = `s3:RestoreObject and thaw_tier ${thaw_tier}`;
+      return connection.note(
+        target.isCold
+          ? `thawing could not be tried, since a new pack can be read at once; it needs ${needs}`
+          : `thawing was not tried; if a lifecycle rule makes packs cold, it needs ${needs}`,
+      );
+    }
+    if (!target.isCold) {
+      throw connection.failure("a new pack cannot be read without a thaw: set cold = true");
+    }
+    await this.thaws.tryOrder(key);
+    connection.note(
+      `the server took an order to thaw with thaw_tier ${thaw_tier}; its end was not awaited`,
+    );
+  }
+}

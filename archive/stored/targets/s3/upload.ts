@@ -1,0 +1,261 @@
+/**
+ * Storing one object in a bucket, whole or in parts.
+ *
+ * Invariants:
+ * - Every body goes with its sum, and what makes the object appear with `If-None-Match`. With
+ *   `conditional_writes = false` a HEAD just before it stands in, which leaves a short gap.
+ * - Success is a whole result and then a HEAD with the right size.
+ * - The object carries a token, by which a retry tells its own first attempt from another's object.
+ */
+
+import {
+  type CompleteMultipartUploadRequest,
+  type HeadObjectOutput,
+  NotFound,
+  type ObjectLockMode,
+  PutObjectCommand,
+  type S3,
+  type StorageClass,
+  UploadPartCommand,
+} from "@aws-sdk/client-s3";
+import { Buffer } from "node:buffer";
+import { isTargetFailure } from "../../../base/errors.ts";
+import type { Source } from "../../../base/target.ts";
+import { digestOf } from "../hashing/hashers.ts";
+import { type Connection, isReply, isUnanswered } from "./connection.ts";
+import { PART_BYTES } from "./part_buffers.ts";
+
+export const PACKS = "packs/";
+/** One before each new beginning. */
+const CONFLICT_PAUSES_MS = [200, 1000, 5000];
+const COMPLETION_POLL_MS = 5000;
+const PATIENT = { outlastsThrottling: true };
+
+export interface Lock {
+  readonly mode: ObjectLockMode;
+  readonly until: Date;
+}
+
+interface UploadOptions {
+  /** Gives the bytes whose sum is sent for a body. */
+  readonly summed?: ((body: Uint8Array) => Uint8Array) | undefined;
+  readonly lock?: Lock | undefined;
+}
+
+export class Upload {
+  readonly #token = crypto.randomUUID();
+
+  constructor(
+    private readonly connection: Connection,
+    private readonly key: string,
+    private readonly source: Source,
+    private readonly options: UploadOptions = {},
+  ) {}
+
+  async run(inParts = this.source.size > PART_BYTES): Promise<void> {
+    const { connection, key, source } = this, head = await this.#send(inParts);
+    if (head.ContentLength !== source.size) {
+      throw connection.failure(`${key} has ${head.ContentLength} bytes, not ${source.size}`);
+    }
+    const { encryption } = connection.settings, { lock } = this.options;
+    if (lock !== undefined && Number(head.ObjectLockRetainUntilDate ?? 0) < Number(lock.until)) {
+      const advice = "the bucket needs Object Lock, and the keys s3:GetObjectRetention";
+      throw connection.failure(`the server shows no lock on ${key}; ${advice}`);
+    }
+    if (encryption !== undefined && head.ServerSideEncryption !== encryption) {
+      throw connection.failure(
+        `the server did not encrypt ${key} with ${encryption}; check encryption and kms_key`,
+      );
+    }
+  }
+
+  /** Returns what the server says of the object afterwards. */
+  async #send(inParts: boolean): Promise<HeadObjectOutput> {
+    const { connection, key } = this;
+    for (const pauses = [...CONFLICT_PAUSES_MS];;) {
+      const refusal: unknown = await (inParts ? this.#sendParts() : this.#sendWhole())
+        .then(() => null, (e) => isReply(e, 409, 412, "NoSuchUpload") ? e : Promise.reject(e));
+      const head = await connection.head(key, PATIENT);
+      if (head !== null) {
+        // Some servers keep no metadata. Another's token means that ours was overwritten.
+        if (refusal !== null || head.Metadata?.upload !== undefined) this.#requireOwn(head);
+        return head;
+      }
+      if (refusal === null) throw connection.failure(`${key} is not there after its upload`);
+      // After a conflict the server has dropped the upload, so its parts are of no use.
+      const pause = pauses.shift();
+      if (pause === undefined) throw refusal;
+      await connection.clock.sleep(pause);
+    }
+  }
+
+  #requireOwn({ Metadata }: HeadObjectOutput): void {
+    if (Metadata?.upload === this.#token) return;
+    throw this.connection.failure(`${this.key} exists already`, "exists");
+  }
+
+  /** To be called just before each request that makes the object appear, and added to it. */
+  async #condition(s3: S3): Promise<{ IfNoneMatch?: string }> {
+    const { connection, key } = this;
+    if (connection.settings.conditional_writes) return { IfNoneMatch: "*" };
+    const head = await s3.headObject(connection.object(key))
+      .catch((e) => e instanceof NotFound ? null : Promise.reject(e));
+    if (head !== null) this.#requireOwn(head);
+    return {};
+  }
+
+  #write<T>(attempt: (s3: S3) => Promise<T>): Promise<T> {
+    return this.connection.request("write", this.key, attempt, PATIENT);
+  }
+
+  #properties() {
+    const { settings } = this.connection;
+    return {
+      ...this.connection.object(this.key),
+      Metadata: { upload: this.#token },
+      StorageClass: this.key.startsWith(PACKS) ? settings.class as StorageClass : undefined,
+      ServerSideEncryption: settings.encryption,
+      SSEKMSKeyId: settings.kms_key,
+      ObjectLockMode: this.options.lock?.mode,
+      ObjectLockRetainUntilDate: this.options.lock?.until,
+    };
+  }
+
+  /** A step of the SDK's, before it signs. */
+  async #addingSums(body: Uint8Array) {
+    const { checksum, lock_for } = this.connection.settings;
+    const summed = this.options.summed?.(body) ?? body;
+    // AWS takes no locked object without it.
+    const needsMd5 = checksum === "md5" || lock_for !== undefined;
+    const [sha256, md5] = await Promise.all([
+      digestOf("sha256", summed),
+      needsMd5 ? digestOf("md5", summed) : null,
+    ]);
+    const headers = {
+      "x-amz-content-sha256": sha256,
+      ...md5 !== null && { "content-md5": Buffer.from(md5, "hex").toString("base64") },
+    };
+    return <A extends { request: unknown }, R>(next: (args: A) => R) => (args: A): R => {
+      Object.assign((args.request as { headers: object }).headers, headers);
+      return next(args);
+    };
+  }
+
+  async #sendWhole(): Promise<void> {
+    const Body = new Uint8Array(this.source.size);
+    await this.source.read(Body, 0);
+    const input = { ...this.#properties(), Body }, sums = await this.#addingSums(Body);
+    await this.#write(async (s3) => {
+      const command = new PutObjectCommand({ ...input, ...await this.#condition(s3) });
+      command.middlewareStack.add(sums, { step: "build" });
+      return s3.send(command, this.connection.longWait(s3, "send", Body.length));
+    });
+  }
+
+  async #sendParts(): Promise<void> {
+    const { connection, key } = this;
+    // This saves the transfer; and some servers ignore If-None-Match on an upload in parts.
+    const head = await connection.head(key, PATIENT);
+    if (head !== null) return this.#requireOwn(head);
+    const { UploadId } = await this.#write((s3) => s3.createMultipartUpload(this.#properties()));
+    const upload = { ...connection.object(key), UploadId };
+    try {
+      const Parts = (await this.#eachPart(upload)).map((ETag, i) => ({ ETag, PartNumber: i + 1 }));
+      await this.#complete({ ...upload, MultipartUpload: { Parts } });
+    } catch (e) {
+      // What cannot be aborted now is swept later.
+      await connection.request("abort", key, (s3) => s3.abortMultipartUpload(upload)).catch(
+        () => {},
+      );
+      throw e;
+    }
+  }
+
+  async #complete(input: CompleteMultipartUploadRequest): Promise<void> {
+    const { connection, source } = this;
+    let mayBeUnderWay = false;
+    try {
+      await this.#write(async (s3) => {
+        const request = { ...input, ...await this.#condition(s3) };
+        const { ETag, Key } = await s3
+          .completeMultipartUpload(request, connection.longWait(s3, "complete", source.size))
+          .catch((e: Error) => {
+            mayBeUnderWay ||= isUnanswered(e);
+            throw e;
+          });
+        if (!ETag && !Key) throw new Error("the reply holds no result");
+      });
+    } catch (e) {
+      // A proxy gives up long before the server does, which then refuses the repeated request.
+      const isRefused = isReply(e, 409, 412, "NoSuchUpload") || isTargetFailure(e, "exists");
+      if (!mayBeUnderWay || !isRefused || !await this.#appears()) throw e;
+    }
+  }
+
+  /** Waits for a completion whose reply is lost. Until it ends, a server may show a part of the object. */
+  async #appears(): Promise<boolean> {
+    const { connection, key, source } = this;
+    for (let ms = connection.leastCompletionMs; ms > 0; ms -= COMPLETION_POLL_MS) {
+      const head = await connection.head(key, PATIENT), token = head?.Metadata?.upload;
+      if (token !== undefined && token !== this.#token) return false;
+      if (token !== undefined && head!.ContentLength === source.size) return true;
+      await connection.clock.sleep(COMPLETION_POLL_MS);
+    }
+    return false;
+  }
+
+  /** Returns the parts' ETags. The source is read in order, and not after this has ended. */
+  async #eachPart(upload: MultipartUpload): Promise<(string | undefined)[]> {
+    const { source, connection: { buffers, clock, window } } = this;
+    const etags: (string | undefined)[] = [], failures: unknown[] = [];
+    const sending = new Map<Uint8Array, Promise<void>>();
+    const freeBuffer = () =>
+      sending.size === 0
+        ? buffers.takeAnyway()
+        : sending.size < window.parts
+        ? buffers.take()
+        : null;
+    const send = async (i: number, body: Uint8Array) => {
+      const began = clock.now();
+      etags[i] = await this.#sendPart(upload, i + 1, body);
+      window.sent(clock.now() - began);
+    };
+    for (let i = 0; i * PART_BYTES < source.size && failures.length === 0;) {
+      const buffer = freeBuffer();
+      if (buffer === null) {
+        await Promise.race(sending.values());
+        continue;
+      }
+      const nr = i++, body = buffer.subarray(0, source.size - nr * PART_BYTES);
+      const read = Promise.try(() => source.read(body, nr * PART_BYTES));
+      const sent = read.then(() => send(nr, body)).catch((e: unknown) => void failures.push(e));
+      sending.set(
+        buffer,
+        sent.then(() => {
+          sending.delete(buffer);
+          buffers.giveBack(buffer);
+        }),
+      );
+      await read.catch(() => sent);
+    }
+    await Promise.all(sending.values());
+    if (failures.length === 0) return etags;
+    window.reset();
+    throw failures[0];
+  }
+
+  async #sendPart(upload: MultipartUpload, PartNumber: number, Body: Uint8Array) {
+    const sums = await this.#addingSums(Body);
+    return await this.#write(async (s3) => {
+      const command = new UploadPartCommand({ ...upload, PartNumber, Body });
+      command.middlewareStack.add(sums, { step: "build" });
+      return (await s3.send(command, this.connection.longWait(s3, "send", Body.length))).ETag;
+    });
+  }
+}
+
+interface MultipartUpload {
+  readonly Bucket: string;
+  readonly Key: string;
+  readonly UploadId: string | undefined;
+}

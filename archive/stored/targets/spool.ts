@@ -1,0 +1,81 @@
+/** The spool in a directory of this host. Only its locks and kept databases have names. */
+
+import { statfsSync } from "node:fs";
+import type { DatabaseSync } from "node:sqlite";
+import process from "node:process";
+import { EIO } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { KeptDatabase, Spool, SpoolFile, WallClock } from "../../base/env.ts";
+import { SpoolError } from "../../base/errors.ts";
+import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
+import { openKeptDatabase } from "./kept_database.ts";
+import { openPrivate, tryLockFile } from "./lock_file.ts";
+
+const LOCK_POLL_MS = 20;
+
+export class DirectorySpool implements Spool {
+  /** Volumes can share a spool: `fsid` keeps their locks apart. */
+  constructor(
+    private readonly path: string,
+    private readonly fsid: string,
+    private readonly clock: WallClock,
+    private readonly keptPath = path,
+  ) {}
+
+  freeBytes(): number {
+    const { bavail, bsize } = this.#inDirectory(() => statfsSync(this.path));
+    return bavail * bsize;
+  }
+
+  create(): SpoolFile {
+    const path = `${this.path}/pack-${crypto.randomUUID()}`;
+    const file = new DiskFile(this.#inDirectory(() => openPrivate(path, CREATE_NEW)));
+    this.#inDirectory(() => Deno.removeSync(path));
+    return {
+      write: (data, offset) => file.write(data, offset).catch(this.#fail),
+      read: async (into, offset) => {
+        const count = await file.read(into, offset).catch(this.#fail);
+        if (count < into.length) this.#fail(new FsError(EIO));
+      },
+      [Symbol.dispose]: () => file[Symbol.dispose](),
+    };
+  }
+
+  database(): DatabaseSync {
+    return this.#inDirectory(() => {
+      // Without a name SQLite makes an unlinked file, where it also sorts.
+      const database = new (process.getBuiltinModule("node:sqlite").DatabaseSync)("");
+      database.exec(`PRAGMA temp_store_directory = '${this.path.replaceAll("'", "''")}'`);
+      return database;
+    });
+  }
+
+  keptDatabase(name: string): KeptDatabase {
+    try {
+      return openKeptDatabase(`${this.keptPath}/${name}`);
+    } catch (e) {
+      throw new SpoolError(errnoOfCall(e), `${this.keptPath}/${name}: ${reasonOfCall(e)}`);
+    }
+  }
+
+  async lock(name: string): Promise<Disposable> {
+    for (;; await this.clock.sleep(LOCK_POLL_MS)) {
+      const lock = this.#inDirectory(() => tryLockFile(`${this.path}/${this.fsid}.${name}.lock`));
+      if (lock !== null) return lock;
+    }
+  }
+
+  /** The directory may be removed at any time. */
+  #inDirectory<T>(call: () => T): T {
+    try {
+      Deno.mkdirSync(this.path, { recursive: true, mode: 0o700 });
+      return call();
+    } catch (e) {
+      return this.#fail(e);
+    }
+  }
+
+  readonly #fail = (e: unknown): never => {
+    throw new SpoolError(errnoOfCall(e), `spool ${this.path}: ${reasonOfCall(e)}`);
+  };
+}

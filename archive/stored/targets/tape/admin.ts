@@ -1,0 +1,482 @@
+/**
+ * What an administrator does with cartridges. Each is told of by itself, so that one that fails
+ * holds up no other.
+ *
+ * Invariant: a label is written only on a blank or scratch tape, or on one of this set that has no
+ * pack.
+ */
+
+import { newId } from "../../../base/env.ts";
+import { DamageError } from "../../../base/errors.ts";
+import { isSameBarcode, matching } from "./barcodes.ts";
+import type { Lease } from "./drives.ts";
+import { AbsentCartridge, command, type Element, TapeError, UnfitCartridge } from "./hardware.ts";
+import { type Head, isBarcode } from "./layout.ts";
+import { freeIn, Library } from "./loader.ts";
+import type { Cartridge } from "./records.ts";
+import { collectManifests, salvage, unreadableText } from "./salvage.ts";
+import { cartridgePart } from "./set_aside.ts";
+import { describe, type Shelf } from "./shelf.ts";
+import { isScratch, type Tape, TapeDamage } from "./tape.ts";
+import { NoCartridge, type Writer } from "./writer.ts";
+
+export interface Deed {
+  readonly barcode: string;
+  readonly result: "done" | "already" | "failed";
+  /** A whole line. */
+  readonly message: string;
+}
+
+export interface Listed {
+  readonly barcode: string;
+  /** `unknown`: it is in the library, and not in the records. */
+  readonly state: Cartridge["state"] | "empty" | "unread" | "unknown";
+  /** Null: outside the library, or there is none. */
+  readonly place: Pick<Element, "kind" | "nr"> | null;
+  /** Of its packs that are not removed, and the bytes of all that were written. */
+  readonly packs: number;
+  readonly bytes: number;
+  readonly written: number;
+  readonly trouble: string | null;
+}
+
+type Outcome = [result: "done" | "already", what: string];
+
+const NO_LABEL_YET = {
+  ...{ id: "", serial: 0, files: 0, last: 0, bytes: 0 },
+  state: "closed",
+  isUnread: true,
+} as const;
+
+const isInDoubt = (cartridge: Cartridge | null): boolean =>
+  cartridge === null || cartridge.isUnread === true || cartridge.isUnseen === true;
+
+/** It ends the whole command. */
+class Refusal extends TapeError {}
+
+export class TapeAdmin {
+  readonly #library: Library | null;
+
+  constructor(
+    private readonly shelf: Shelf,
+    private readonly writer: Writer,
+    private readonly dryRun: boolean,
+    private readonly tell: (deed: Deed) => void,
+  ) {
+    this.#library = shelf.loader instanceof Library ? shelf.loader : null;
+  }
+
+  async #each(barcodes: Iterable<string>, work: (barcode: string) => Promise<Outcome>) {
+    for (const barcode of barcodes) {
+      const subject = `cartridge ${barcode}`;
+      try {
+        if (!isBarcode(barcode)) throw new TapeError("a barcode has up to 32 of A-Z, 0-9, _ and -");
+        if (!this.shelf.env.owns(barcode)) throw new TapeError("it does not match `barcodes`");
+        const [result, what] = await work(barcode);
+        this.tell({ barcode, result, message: `${subject}: ${what}` });
+      } catch (e) {
+        if (e instanceof Refusal || !(e instanceof TapeError || e instanceof DamageError)) throw e;
+        const message = e.message.startsWith(subject) ? e.message : `${subject}: ${e.message}`;
+        this.tell({ barcode, result: "failed", message });
+      }
+    }
+  }
+
+  #known(barcode: string): Cartridge | null {
+    return this.shelf.records.exist() ? this.shelf.records.cartridge(barcode) : null;
+  }
+
+  /** The places of the library that have a cartridge of this target, by the barcode of its label. */
+  async #inventory(): Promise<Map<string, Element>> {
+    const { records, env: { owns } } = this.shelf, inventory = new Map<string, Element>();
+    const known = records.exist() ? records.cartridges().map(({ barcode }) => barcode) : [];
+    const byBeginning = Map.groupBy(known, (barcode) => barcode.slice(0, 6));
+    for (const element of await this.#library?.status() ?? []) {
+      const reported = element.barcode ?? "";
+      const names = matching(byBeginning.get(reported.slice(0, 6)) ?? [], (name) => name, reported);
+      const barcode = names.length === 1 ? names[0] : reported;
+      if (isBarcode(barcode) && owns(barcode)) inventory.set(barcode, element);
+    }
+    return inventory;
+  }
+
+  /** Sorted. */
+  async #inside(): Promise<string[]> {
+    const isPresent = await this.shelf.loader.presence();
+    return [...await this.#inventory()].filter(([barcode, { kind }]) =>
+      kind !== "mail" && isPresent(barcode)
+    )
+      .map(([barcode]) => barcode).sort();
+  }
+
+  /** Fails for a cartridge that is away. Returns the drive that has it, if any. */
+  async #find(barcode: string): Promise<number | null> {
+    const { shelf } = this;
+    if (this.dryRun) {
+      const isUnknown = (await this.#library?.unexamined(barcode) ?? []).length > 0;
+      return isUnknown ? null : await shelf.loader.driveOf(barcode);
+    }
+    return await shelf.find(barcode).catch((e: unknown) => {
+      if (!(e instanceof AbsentCartridge)) throw e;
+      // It may have been put in the place of another that has no barcode either.
+      this.#library?.forgetExamined();
+      return shelf.find(barcode);
+    });
+  }
+
+  #requireNames(named: readonly string[]): void {
+    if (named.length > 0 || this.#library !== null) return;
+    throw new TapeError("name the cartridges: without a changer no barcodes are read");
+  }
+
+  async list(): Promise<Listed[]> {
+    const { aside, records } = this.shelf, inventory = await this.#inventory();
+    const faults = aside.faults(), disabled = aside.disabled();
+    const known = new Map((records.exist() ? records.cartridges() : []).map((c) => [c.barcode, c]));
+    return [...new Set([...known.keys(), ...inventory.keys()])].sort().map((barcode) => {
+      const element = inventory.get(barcode), c = known.get(barcode);
+      const { objects: packs = 0, bytes = 0 } = c ? records.amountOn(barcode) : {};
+      const isEmpty = c?.state === "open" && c.files === 1, part = cartridgePart(barcode);
+      const fault = faults.get(part), setAside = fault && `it is set aside: ${fault.reason}`;
+      const troubles = [disabled.includes(part) && "it is out of service", c?.trouble, setAside];
+      return {
+        barcode,
+        state: c?.isUnread ? "unread" : isEmpty ? "empty" : c?.state ?? "unknown",
+        place: element ? { kind: element.kind, nr: element.nr } : null,
+        ...{
+          packs,
+          bytes,
+          written: c?.bytes ?? 0,
+          trouble: troubles.filter(Boolean).join("; ") || null,
+        },
+      };
+    });
+  }
+
+  // ---- labelling ----
+
+  /** Without names, all in the library that the records do not know. */
+  async label(named: readonly string[], reuses: boolean): Promise<void> {
+    this.#requireNames(named);
+    if (this.shelf.records.exist()) this.shelf.requireRecords();
+    const barcodes = named.length > 0
+      ? named
+      : (await this.#inside()).filter((b) => !this.#known(b));
+    await this.#each(barcodes, async (barcode) => {
+      if (this.#known(barcode) === null) return await this.#labelNew(barcode);
+      return reuses ? await this.#reuse(barcode) : ["already", "it is labelled already"];
+    });
+  }
+
+  async #labelNew(barcode: string): Promise<Outcome> {
+    const { shelf } = this, { records } = shelf;
+    await this.#find(barcode);
+    if (this.dryRun) return ["done", "would be labelled if it is blank"];
+    const set = () => records.exist() ? records.get("set") : null;
+    const isOwn = (label: Tape["label"]): label is Head =>
+      typeof label === "object" && label.set === set();
+    const label = await this.#writeLabel(barcode, async (lease) => {
+      const { tape } = lease, { label } = tape;
+      if (isScratch(label)) return true;
+      if (!isOwn(label)) return await lease.unload().then(() => false);
+      // Labelling was cut off before the file mark.
+      if (label.file === 0 && await isUnfinished(tape)) return true;
+      await lease.close();
+      return false;
+    });
+    if (label === null) return ["done", "labelled"];
+    if (isOwn(label)) {
+      const own = isSameBarcode(label.barcode, barcode) ? label.barcode : barcode;
+      const unreadable = unreadableText(await salvage(shelf, own));
+      await collectManifests(shelf, own);
+      return ["already", `it was labelled already, and is in the records now${unreadable}`];
+    }
+    if (typeof label === "object" && set() === null) {
+      const advice = `to use it run ${command("rebuild")}; else name only blank cartridges`;
+      throw new Refusal(`cartridge ${barcode} has an archive: ${advice}`);
+    }
+    throw new TapeError(
+      `it is ${describe(label, set())}, and is left alone; only blank ones are labelled`,
+    );
+  }
+
+  /** Returns null, or what the tape is if `mayErase` has kept it. */
+  #writeLabel(barcode: string, mayErase: (lease: Lease) => Promise<boolean>) {
+    const { shelf } = this, { records, env: { random } } = shelf, ids: string[] = [];
+    return shelf.look({ barcode, purpose: "label" }, async (lease) => {
+      const { tape } = lease, isBegun = ids.includes((tape.label as Head).cartridge);
+      if (!isBegun && !await mayErase(lease)) return tape.label;
+      if (tape.drive.isProtected) {
+        await lease.unload();
+        throw new TapeError("it is write-protected: take the protection off");
+      }
+      records.create();
+      records.atomically(() => records.set("set", records.get("set") ?? newId(random)));
+      const set = records.get("set")!, id = newId(random), serial = records.nextSerial();
+      ids.push(id);
+      await tape.overwrite({ set, cartridge: id, barcode, file: 0, serial, kind: "label" });
+      if (typeof await tape.scan(0) === "string") {
+        throw new TapeError("its label does not read back");
+      }
+      records.change(() => {
+        records.put({ barcode, id, serial, state: "open", files: 1, last: 0, bytes: 0 });
+      });
+      shelf.showTroubles(barcode);
+      return null;
+    });
+  }
+
+  #requireNoPacks(barcode: string): void {
+    const { objects } = this.shelf.records.amountOn(barcode);
+    if (objects > 0) throw new TapeError(`it has packs (${objects}): drain it first`);
+  }
+
+  async #reuse(barcode: string): Promise<Outcome> {
+    const { shelf, writer } = this, { records } = shelf;
+    this.#requireNoPacks(barcode);
+    if (this.dryRun) return ["done", "would be erased and labelled"];
+    return await writer.alone(async () => {
+      records.change(() => records.update(barcode, { state: "closed" }));
+      // A rebuild has to learn elsewhere that it is free, and to find the catalog there.
+      const isSaved = await writer.save().then(() => true, (e: unknown) => {
+        if (!(e instanceof NoCartridge)) throw e;
+        return false;
+      });
+      const outcome = await this.#relabel(barcode);
+      if (!isSaved) await writer.save();
+      return outcome;
+    });
+  }
+
+  async #relabel(barcode: string): Promise<Outcome> {
+    const { shelf } = this;
+    shelf.requireInService(barcode);
+    // It may have packs of which the records have not heard.
+    await salvage(shelf, barcode).catch((e: unknown) => {
+      if (!(e instanceof TapeDamage)) throw e;
+    });
+    shelf.records.update(barcode, { state: "closed" });
+    await this.#writeLabel(barcode, async (lease) => {
+      if (!isScratch(lease.tape.label)) await shelf.requireOwn(lease, barcode);
+      this.#requireNoPacks(barcode);
+      return true;
+    });
+    return ["done", "labelled"];
+  }
+
+  // ---- moving ----
+
+  /** Writes a checkpoint, if anything is not on tape. */
+  async save(): Promise<boolean> {
+    const isDue = this.shelf.requireRecords().get("unsavedSince") !== null;
+    if (isDue && !this.dryRun) await this.writer.alone(() => this.writer.save());
+    return isDue;
+  }
+
+  async export(barcodes: readonly string[]): Promise<void> {
+    const { shelf } = this, { records } = shelf;
+    if (barcodes.some((barcode) => this.#known(barcode)?.state === "open")) {
+      // Which may be why the cartridge has to come out.
+      await this.save().catch((e: unknown) => {
+        if (!(e instanceof TapeError)) throw e;
+        shelf.env.monitor.log(`warning: the newest catalog is not on tape: ${e.message}`);
+      });
+    }
+    await this.#each(barcodes, async (barcode) => {
+      const element = (await this.#inventory()).get(barcode), known = this.#known(barcode);
+      if (element?.kind === "mail") return ["already", `it is in mail slot ${element.nr}`];
+      const drive = await this.#find(barcode);
+      if (this.dryRun) return ["done", "would be exported"];
+      if (this.#library === null) await shelf.look({ barcode, purpose: "read" }, (l) => l.unload());
+      else if (drive !== null) await shelf.drives.empty(drive);
+      const to = await this.#library?.moveToFree("mail", (elements) => inSlot(elements, barcode));
+      // Outside, it keeps nothing from being written. A loss stands until the right one is seen.
+      if (known?.state === "open" && !Number.isInteger(known.lostFrom)) {
+        shelf.note(barcode, { trouble: null, mistakenAt: null });
+      }
+      shelf.aside.remove((part) => part === cartridgePart(barcode));
+      // The library is to keep a cartridge with the catalog.
+      if (known !== null && known.id === records.get("saved")?.cartridge) records.change(() => {});
+      return ["done", to ? `exported to mail slot ${to.nr}` : "ejected"];
+    });
+  }
+
+  /** Without names, all in the mail slots. Named ones are loaded and checked, which ends an alert. */
+  async import(named: readonly string[]): Promise<void> {
+    this.#requireNames(named);
+    const waiting = [...await this.#inventory()].flatMap(([b, { kind }]) =>
+      kind === "mail" ? b : []
+    );
+    await this.#each(named.length > 0 ? named : waiting, async (barcode) => {
+      if (!waiting.includes(barcode)) await this.#find(barcode);
+      if (this.dryRun) return ["done", "would be imported"];
+      await this.#library?.moveToFree("slot", (elements) => inMailSlot(elements, barcode));
+      const known = this.#known(barcode);
+      if (known === null) {
+        return ["done", `imported; run ${command("label")} if it is new, else \`rebuild\``];
+      }
+      const isToBeChecked = named.length > 0 || known.trouble || isInDoubt(known);
+      return ["done", `imported${isToBeChecked ? await this.#check(barcode) : ""}`];
+    });
+  }
+
+  /** Returns what is to be said of it. */
+  async #check(barcode: string): Promise<string> {
+    const { shelf } = this;
+    shelf.requireInService(barcode);
+    await shelf.useAtOnce({ barcode, purpose: "read" }, async ({ tape }) => {
+      const { lostFrom, last } = this.#known(barcode)!;
+      if (Number.isInteger(lostFrom)) await tape.recognize(last);
+    });
+    shelf.note(barcode, { trouble: null, lostFrom: null, writeFailures: 0 });
+    shelf.aside.remove((part) => part === cartridgePart(barcode));
+    const unreadable = this.#known(barcode)!.isUnread ? await salvage(shelf, barcode) : [];
+    await collectManifests(shelf, barcode);
+    return unreadableText(unreadable);
+  }
+
+  // ---- records ----
+
+  /** For a cartridge that is lost. Reading it brings its packs back. */
+  forget(barcodes: readonly string[]): Promise<void> {
+    const { shelf } = this, { records } = shelf;
+    return this.#each(barcodes, async (barcode) => {
+      const { objects } = records.amountOn(shelf.known(barcode).barcode);
+      if (this.dryRun) return ["done", `would be forgotten with its packs (${objects})`];
+      await this.writer.alone(() => records.change(() => records.forget(barcode)));
+      shelf.aside.setDisabled(cartridgePart(barcode), false);
+      const advice = "`scoutfs archive verify` makes them anew from other copies";
+      return ["done", `forgotten with its packs (${objects}); ${advice}`];
+    });
+  }
+
+  /**
+   * Reads the named cartridges, then those in the library that may have what the records lack. The
+   * highest barcode is likely to have the newest checkpoint, after which the full ones need only show
+   * their labels and their manifests.
+   */
+  async rebuild(named: readonly string[]): Promise<void> {
+    const { shelf } = this, { records } = shelf;
+    this.#requireNames(named);
+    const isAnew = !records.exist() || records.get("isPartial") === true;
+    const readsAll = named.length === 0 || isAnew;
+    if (readsAll && !this.dryRun) {
+      this.#library?.forgetExamined();
+      await shelf.search(null);
+    }
+    // Also those in drives that cannot be used: they may have the newest catalog.
+    const inside = readsAll ? [...await this.#inventory()] : [];
+    const rest = inside.flatMap(([b, { kind }]) => kind === "mail" ? [] : b).sort().reverse();
+    if (isAnew && !this.dryRun) {
+      records.create();
+      records.set("isPartial", true);
+    }
+    const read = new Set<string>();
+    const isDue = (b: string) => !read.has(b) && isInDoubt(this.#known(this.#nameOf(b)));
+    function* due(): Generator<string> {
+      for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
+        for (const name of [b, ...rest.filter((other) => isSameBarcode(other, b!))]) read.add(name);
+        yield b;
+      }
+    }
+    const lanes = Array.from(
+      { length: Math.max(1, shelf.aside.drivesToUse().length) },
+      () => this.#each(due(), (b) => this.#read(this.#nameOf(b), named.includes(b))),
+    );
+    await Promise.allSettled(lanes);
+    await Promise.all(lanes);
+    if (this.dryRun) return;
+    records.set("isPartial", null);
+    if (!records.exist()) {
+      throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
+    }
+    records.storeNotes();
+    for (const barcode of shelf.unread()) {
+      if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
+      const advice = `run ${command(`rebuild ${barcode}`)} when it is there, or \`forget\``;
+      const message = `cartridge ${barcode} may have newer packs, and was not read: ${advice}`;
+      this.tell({ barcode, result: "failed", message });
+    }
+  }
+
+  /** The barcode as the records have it, if they do. */
+  #nameOf(reported: string): string {
+    const { records } = this.shelf;
+    const known = records.exist()
+      ? records.cartridges("barcode GLOB ?", `${reported.slice(0, 6)}*`)
+      : [];
+    const [one, other] = matching(known, ({ barcode }) => barcode, reported);
+    return one === undefined || other !== undefined ? reported : one.barcode;
+  }
+
+  async #othersText(): Promise<string> {
+    const other = (await this.#library?.status())
+      ?.find(({ barcode }) => isBarcode(barcode) && !this.shelf.env.owns(barcode!));
+    return other === undefined
+      ? ""
+      : `, but \`barcodes\` leaves out some, such as ${other.barcode}: ` +
+        "mind that a library can be set to report six characters or eight";
+  }
+
+  async #read(reported: string, isNamed: boolean): Promise<Outcome> {
+    const { shelf } = this, { records } = shelf;
+    if (this.dryRun) return ["done", "would be read"];
+    if (!(await this.#inventory()).has(reported)) await this.#find(reported);
+    // Should reading fail, it stays in the records as one that may have packs.
+    if (records.cartridge(reported) === null) records.put({ barcode: reported, ...NO_LABEL_YET });
+    let barcode = reported;
+    const label = await shelf.look({ barcode, purpose: "read" }, async (lease) => {
+      const { label } = lease.tape;
+      if (typeof label === "object" && isSameBarcode(label.barcode, reported)) {
+        barcode = label.barcode;
+      }
+      if (barcode !== reported) await lease.close();
+      return label;
+    }).catch((e: unknown) => {
+      if (!(e instanceof UnfitCartridge) || !records.cartridge(reported)?.isUnread) throw e;
+      const advice = `if no drive ever reads it, run ${command(`forget ${reported}`)}`;
+      throw new TapeError(`${e.message}; ${advice}`);
+    });
+    if (records.cartridge(reported)?.id === NO_LABEL_YET.id) records.forget(reported);
+    const isOfASet = typeof label === "object" && !isScratch(label);
+    if (isOfASet && records.get("set") === null) records.set("set", label.set);
+    const set = records.get("set");
+    if (records.cartridge(barcode) === null && (label as Head).set !== set) {
+      return ["already", `it is ${describe(label, set)}`];
+    }
+    await shelf.useAtOnce({ barcode, purpose: "read" }, () => Promise.resolve());
+    const isToBeRead = isNamed || records.cartridge(barcode)!.isUnread;
+    const unreadable = unreadableText(isToBeRead ? await salvage(shelf, barcode) : []);
+    await collectManifests(shelf, barcode);
+    return ["done", `read; packs on it: ${records.amountOn(barcode).objects}${unreadable}`];
+  }
+}
+
+const isUnfinished = (tape: Tape): Promise<boolean> =>
+  tape.scan(0).then((found) => found === "unmarked", (e: unknown) => {
+    if (!(e instanceof TapeDamage)) throw e;
+    return e.kind === "no end";
+  });
+
+function inSlot(elements: Element[], barcode: string): Element {
+  const [from] = matching(
+    elements.filter(({ kind }) => kind === "slot"),
+    (e) => e.barcode ?? "",
+    barcode,
+  );
+  if (from === undefined) throw new TapeError("it was loaded again: try it once more");
+  return from;
+}
+
+function inMailSlot(elements: Element[], barcode: string): Element | null {
+  const [from] = matching(
+    elements.filter(({ kind }) => kind === "mail"),
+    (e) => e.barcode ?? "",
+    barcode,
+  );
+  if (from === undefined) return null;
+  // The cartridges in the drives need a slot each.
+  const loaded = elements.filter((e) => e.kind === "drive" && e.barcode !== null);
+  if (freeIn(elements, "slot").length > loaded.length) return from;
+  throw new TapeError("no slot is free: export another cartridge");
+}

@@ -1,0 +1,175 @@
+/**
+ * Writes packs for some minutes without stopping the drives, and then reads them all back in one pass
+ * over each cartridge. A *lane* writes one pack at a time to one cartridge. There is one lane, and more
+ * while packs keep waiting for it and drives are spare, so that a trickle stays on one cartridge.
+ *
+ * Invariants:
+ * - `finish` reports each pack as failed that was not flushed, read back and checked.
+ * - Only the first lane waits for a drive. The others end when they lose theirs.
+ */
+
+import { FsError } from "../../../../fs/io/errors.ts";
+import { DamageError, TargetError } from "../../../base/errors.ts";
+import { inFlight } from "../../../base/in_flight.ts";
+import type { CheckObject, Source, StoreBatch } from "../../../base/target.ts";
+import { NoSpareDrive } from "./drives.ts";
+import { ageOf, TapeError } from "./hardware.ts";
+import type { Shelf } from "./shelf.ts";
+import { NoCartridge, type Writer } from "./writer.ts";
+
+/** Seeking back to where a batch began takes up to two minutes, which must be a small part of it. */
+const BATCH_MS = 600_000;
+/** Packs must have been waiting for so long without a break before another cartridge is loaded. */
+const BACKLOG_MS = 15_000;
+
+interface Lane {
+  /** Null until it has chosen one. */
+  barcode: string | null;
+  isBusy: boolean;
+}
+
+export class TapeBatch implements StoreBatch {
+  readonly atOnce: number;
+  #lanes: Lane[] = [];
+  /** How many more lanes may be tried. */
+  #newLanes: number;
+  /** The packs that wait for a lane, and since when there have always been some. */
+  readonly #waiting: (() => void)[] = [];
+  #backlogSince: number | null = null;
+  #begunAt: number | null = null;
+  /** By barcode and key, in the order of writing. */
+  readonly #unchecked = new Map<string, Map<string, CheckObject>>();
+  readonly #failures = new Map<string, FsError>();
+
+  constructor(
+    private readonly shelf: Shelf,
+    private readonly writer: Writer,
+    private readonly readBack: (key: string, check: CheckObject) => Promise<unknown>,
+  ) {
+    // With one more than there are lanes, a pack is ready when a drive has taken the last.
+    this.atOnce = shelf.env.writeDrives + 1;
+    // The cartridges of the last batch are still in their drives.
+    this.#newLanes = Math.max(0, shelf.drives.writing().length - 1);
+  }
+
+  get isDue(): boolean {
+    return this.#begunAt !== null && ageOf(this.shelf.env.clock, this.#begunAt) >= BATCH_MS;
+  }
+
+  async add(key: string, source: Source, check: CheckObject): Promise<void> {
+    for (const tried: string[] = [];;) {
+      const lane = await this.#takeLane();
+      try {
+        const barcode = lane.barcode ?? await this.#choose(lane, tried);
+        const isOptional = lane !== this.#lanes[0];
+        if (await this.writer.appendPack(barcode, key, source, { isOptional })) {
+          return this.#written(barcode, key, check);
+        }
+        // The cartridge takes no more, and is checked while it is still in its drive.
+        await this.#check(barcode);
+        lane.barcode = null;
+        tried.push(barcode);
+      } catch (e) {
+        this.#lanes = this.#lanes.filter((other) => other !== lane);
+        const isLeftToOthers = e instanceof NoCartridge && this.#lanes.length > 0;
+        if (!isLeftToOthers && !(e instanceof NoSpareDrive)) throw this.#translated(e);
+      } finally {
+        lane.isBusy = false;
+        for (const wake of this.#waiting.splice(0)) wake();
+      }
+    }
+  }
+
+  async #takeLane(): Promise<Lane> {
+    for (;; await new Promise<void>((wake) => this.#waiting.push(wake))) {
+      const lane = this.#lanes.find(({ isBusy }) => !isBusy) ?? this.#newLane();
+      if (lane === null) continue;
+      lane.isBusy = true;
+      return lane;
+    }
+  }
+
+  #newLane(): Lane | null {
+    if (this.#lanes.length > 0) {
+      if (this.#newLanes === 0 || this.#lanes.length >= this.shelf.env.writeDrives) return null;
+      this.#newLanes--;
+    }
+    const lane = { barcode: null, isBusy: false };
+    this.#lanes.push(lane);
+    return lane;
+  }
+
+  async #choose(lane: Lane, tried: readonly string[]): Promise<string> {
+    for (;;) {
+      const taken = () => this.#lanes.flatMap(({ barcode }) => barcode ?? []);
+      const { barcode } = await this.writer.choose(
+        [...tried, ...taken()],
+        this.shelf.drives.writing(),
+      );
+      // Another lane may have chosen meanwhile.
+      if (!taken().includes(barcode)) return lane.barcode = barcode;
+    }
+  }
+
+  #loadedFirst(barcodes: readonly string[]): string[] {
+    const loaded = this.shelf.drives.writing();
+    return barcodes.toSorted((a, b) => Number(loaded.includes(b)) - Number(loaded.includes(a)));
+  }
+
+  #written(barcode: string, key: string, check: CheckObject): void {
+    const { clock } = this.shelf.env;
+    this.#unchecked.set(barcode, (this.#unchecked.get(barcode) ?? new Map()).set(key, check));
+    this.#begunAt ??= clock.now();
+    if (this.#waiting.length === 0) this.#backlogSince = null;
+    else if (ageOf(clock, this.#backlogSince ??= clock.now()) >= BACKLOG_MS) {
+      this.#backlogSince = clock.now();
+      this.#newLanes = Math.max(1, this.#newLanes);
+    }
+  }
+
+  async finish(): Promise<ReadonlyMap<string, FsError>> {
+    const drives = Math.max(1, this.shelf.drives.writing().length);
+    await inFlight(drives, this.#loadedFirst([...this.#unchecked.keys()]), (b) => this.#check(b));
+    return this.#failures;
+  }
+
+  /** Flushes a cartridge, and reads back what this batch has written to it. */
+  async #check(barcode: string): Promise<void> {
+    const { shelf } = this, packs = this.#unchecked.get(barcode);
+    if (packs === undefined) return;
+    try {
+      await this.writer.settle(barcode, [...packs.keys()]);
+      // A drain may have listed its packs before these were among them.
+      if (shelf.known(barcode).state === "closed") {
+        throw new TapeError(`cartridge ${barcode} was closed while it was written`);
+      }
+      for (const [key, check] of packs) {
+        await this.#checkPack(barcode, key, check);
+        packs.delete(key);
+      }
+    } catch (e) {
+      if (!(e instanceof FsError)) throw e;
+      for (const key of packs.keys()) this.#failures.set(key, this.#translated(e));
+    }
+    this.#unchecked.delete(barcode);
+  }
+
+  /** Throws the failures that would strike the following packs too. */
+  async #checkPack(barcode: string, key: string, check: CheckObject): Promise<void> {
+    if (this.shelf.records.placeOf(key) === null) {
+      const lost = new TapeError(
+        `cartridge ${barcode}: the drive failed before ${key} was on tape`,
+      );
+      return void this.#failures.set(key, this.#translated(lost));
+    }
+    await this.readBack(key, check).catch((e: unknown) => {
+      if (!(e instanceof DamageError)) throw e;
+      this.#failures.set(key, e);
+    });
+  }
+
+  #translated<E>(e: E): E | TargetError {
+    const { name } = this.shelf.env;
+    return e instanceof TapeError ? new TargetError(name, "unavailable", e.message) : e;
+  }
+}

@@ -1,0 +1,132 @@
+/**
+ * The records as a file on tape: an index of all cartridges, packs and held objects, and the held
+ * objects that this cartridge does not have yet. So one cartridge has the whole catalog. Manifests
+ * that their packs' cartridges have collected (manifests.ts) are left out.
+ *
+ * Invariants:
+ * - Nothing of a checkpoint counts before its sum was checked.
+ * - It decides only about the files that it accounts for: packs behind them stay.
+ */
+
+import { bytesOfText, textOfBytes } from "../../../../format/text.ts";
+import { FOLDER, type Head } from "./layout.ts";
+import { IS_COLLECTED } from "./manifests.ts";
+import { member, memberSink, OBJECTS } from "./members.ts";
+import { type Cartridge, PAGE_ROWS, type Place, type Records } from "./records.ts";
+import type { Sink } from "./tape.ts";
+
+const INDEX = "index/";
+
+type Line = ["cartridge", Cartridge] | ["pack", Place] | ["held", string];
+
+function cartridgeLine(cartridge: Cartridge): Line {
+  const { barcode, id, serial, state, files, last, bytes, isUnread, manifests } = cartridge;
+  const optional = { ...isUnread && { isUnread }, ...manifests && { manifests } };
+  return ["cartridge", { barcode, id, serial, state, files, last, bytes, ...optional }];
+}
+
+/** Of the held objects it lists those up to the id `upTo`, and includes those above `after`. */
+export function* checkpointBody(records: Records, head: Head, after: number, upTo: number) {
+  let pages = 0;
+  const page = (lines: Line[]) =>
+    member(
+      `${INDEX}${head.serial}.${pages++}.jsonl`,
+      bytesOfText(lines.map((line) => `${JSON.stringify(line)}\n`).join("")),
+      head,
+    );
+  yield* page(records.cartridges().map(cartridgeLine));
+  const packs = `SELECT * FROM packs WHERE key > ? ORDER BY key LIMIT ${PAGE_ROWS}`;
+  for (let rows, key = ""; (rows = records.all<Place>(packs, key)).length > 0;) {
+    yield* page(rows.map((place) => ["pack", place]));
+    key = rows.at(-1)!.key;
+  }
+  const held = `SELECT id, key FROM held WHERE id > ? AND id <= ? AND NOT ${IS_COLLECTED}
+    ORDER BY id LIMIT ${PAGE_ROWS}`;
+  for (let last = 0;;) {
+    const rows = records.all<{ id: number; key: string }>(held, last, upTo), lines: Line[] = [];
+    if (rows.length === 0) return;
+    for (const { id, key } of rows) {
+      const bytes = id > after ? records.held(key) : null;
+      if (bytes !== null) yield* member(OBJECTS + key, bytes, head);
+      lines.push(["held", key]);
+      last = id;
+    }
+    yield* page(lines);
+  }
+}
+
+/** Whether the records have yet to learn what a checkpoint says. */
+export const isNews = (records: Records, head: Head): boolean =>
+  head.kind === "checkpoint" && head.serial > (records.get("checkpoint") ?? 0);
+
+/** Keeps the members of a checkpoint aside, for `takeOver`. */
+export function arrivalOf(records: Records, { serial }: Head): Sink {
+  records.run("DELETE FROM arriving WHERE serial = ?", serial);
+  return memberSink((name, bytes) => {
+    records.runLazily("REPLACE INTO arriving VALUES (?, ?, ?)", serial, FOLDER + name, bytes);
+  });
+}
+
+function* linesOf(records: Records, { serial }: Head): Generator<Line> {
+  const sql = "SELECT bytes FROM arriving WHERE serial = ? AND name = ?";
+  for (let page = 0;; page++) {
+    const name = `${FOLDER}${INDEX}${serial}.${page}.jsonl`;
+    const [row] = records.all<{ bytes: Uint8Array }>(sql, serial, name);
+    if (row === undefined) return;
+    for (const line of textOfBytes(row.bytes).split("\n").slice(0, -1)) yield JSON.parse(line);
+  }
+}
+
+/** False: the records have a later label of the cartridge. */
+function takeCartridge(records: Records, told: Cartridge): boolean {
+  const { barcode } = told, own = records.cartridge(barcode), isSame = own?.id === told.id;
+  if (!isSame && own !== null && own.serial > told.serial) return false;
+  if (!isSame) records.forget(barcode);
+  records.run("DELETE FROM packs WHERE barcode = ? AND file < ?", barcode, told.files);
+  if (!isSame || own.files < told.files) {
+    const isUnread = told.isUnread || told.state === "open";
+    const found = isSame ? own : { state: "open", isUnseen: true } as const;
+    const state = found.state === "open" ? told.state : found.state;
+    records.put({ ...found, ...told, state, isUnread });
+  } else if (own.state === "open") records.update(barcode, { state: told.state });
+  return true;
+}
+
+/** Within a transaction. Returns the keys of held objects that an unreadable checkpoint had. */
+export function takeOver(records: Records, head: Head): string[] {
+  const taken = new Set<string>(), lacking: string[] = [];
+  const saved = records.get("saved");
+  const isUnsaved = records.get("unsavedSince") !== null;
+  const lastStale = isUnsaved ? saved?.upTo ?? 0 : records.lastHeld();
+  records.run("CREATE TEMP TABLE IF NOT EXISTS listed (key TEXT PRIMARY KEY) WITHOUT ROWID");
+  const prefix = FOLDER + OBJECTS;
+  records.run(
+    `REPLACE INTO held SELECT NULL, substr(name, ?), bytes FROM arriving
+      WHERE serial = ? AND name GLOB ?`,
+    ...[prefix.length + 1, head.serial, `${prefix}*`],
+  );
+  for (const [kind, value] of linesOf(records, head)) {
+    if (kind === "cartridge" && takeCartridge(records, value)) taken.add(value.barcode);
+    if (kind === "pack" && taken.has(value.barcode)) {
+      records.addPlace(value);
+    }
+    if (kind !== "held") continue;
+    records.run("REPLACE INTO listed VALUES (?)", value);
+    if (records.sizeOf(value) === null) lacking.push(value);
+  }
+  records.run(
+    `DELETE FROM held WHERE id <= ? AND key NOT IN listed AND NOT ${IS_COLLECTED}`,
+    lastStale,
+  );
+  records.run("DELETE FROM listed");
+  records.run("DELETE FROM arriving WHERE serial <= ?", head.serial);
+  records.set("checkpoint", head.serial);
+  records.set("saved", { cartridge: null, upTo: isUnsaved ? lastStale : records.lastHeld() });
+  for (const { barcode } of records.cartridges("value ->> 'isUnseen'")) {
+    // One without packs may have been labelled anew and filled since.
+    if (records.amountOn(barcode).objects === 0) {
+      records.update(barcode, { isUnread: true });
+    }
+  }
+  return lacking;
+}

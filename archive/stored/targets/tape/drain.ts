@@ -1,0 +1,75 @@
+/**
+ * Moves the packs of one cartridge to others, through the spool: as many at a time as fit there, so
+ * that one drive is enough.
+ *
+ * Invariant: a pack keeps its old place until the new one was read back.
+ */
+
+import type { SpoolFile } from "../../../base/env.ts";
+import { DamageError } from "../../../base/errors.ts";
+import { command, TapeError } from "./hardware.ts";
+import type { Place } from "./records.ts";
+import type { Shelf } from "./shelf.ts";
+import { TapeDamage } from "./tape.ts";
+import type { Writer } from "./writer.ts";
+
+/** Each is an open file. */
+const MAX_BATCH = 256;
+
+function* batchesOf(places: readonly Place[], freeBytes: () => number): Iterable<Place[]> {
+  for (let from = 0, to = 0; from < places.length; from = to) {
+    // Half of it: the agent needs the spool too.
+    let room = freeBytes() / 2 - places[to++].size;
+    while (to < places.length && to - from < MAX_BATCH && (room -= places[to].size) >= 0) to++;
+    yield places.slice(from, to);
+  }
+}
+
+function spoolPack(shelf: Shelf, place: Place, file: SpoolFile): Promise<void> {
+  return shelf.use({ barcode: place.barcode, purpose: "read" }, async ({ tape }) => {
+    const found = await tape.scan(place.file, () => {
+      let at = 0;
+      return async (chunk) => {
+        const part = chunk.subarray(0, place.size - at);
+        if (part.length > 0) await file.write(part, at);
+        at += part.length;
+      };
+    });
+    if (typeof found === "object" && found.serial === place.serial) return;
+    const where = `file ${place.file}`,
+      message = `cartridge ${place.barcode}, ${where}: it has a wrong checksum`;
+    throw new TapeDamage("spot", place.file, where, message);
+  });
+}
+
+export async function drain(shelf: Shelf, writer: Writer, barcode: string): Promise<void> {
+  const { records, env: { spool } } = shelf, damaged: string[] = [];
+  await writer.alone(() => records.change(() => records.update(barcode, { state: "closed" })));
+  const isThere = ({ key, serial }: Place) => records.placeOf(key)?.serial === serial;
+  for (const batch of batchesOf(records.packsOn(barcode), () => spool.freeBytes())) {
+    using open = new DisposableStack();
+    const files = new Map<Place, SpoolFile>();
+    for (const place of batch.filter(isThere)) {
+      const file = open.use(spool.create());
+      await spoolPack(shelf, place, file).then(() => files.set(place, file), (e: unknown) => {
+        if (!(e instanceof DamageError)) throw e;
+        damaged.push(`${place.key} (${e.message})`);
+      });
+    }
+    for (const [place, file] of files) {
+      const source = { size: place.size, read: file.read.bind(file) };
+      await writer.alone(() => writer.movePack(place, source));
+    }
+  }
+  // The newest catalog may be on it too.
+  await writer.alone(() => writer.save());
+  if (damaged.length === 0) {
+    return shelf.note(barcode, { trouble: null, mistakenAt: null, lostFrom: null });
+  }
+  // What can be read of a damaged pack may be the only copy of its files.
+  const advice = "`scoutfs archive verify` makes them anew from other copies; " +
+    `if it finds no file without one, run ${command(`forget ${barcode}`)}`;
+  const trouble = `damaged packs stay: ${damaged.length}, such as ${damaged[0]}: ${advice}`;
+  shelf.records.note(barcode, { trouble });
+  throw new TapeError(trouble);
+}

@@ -1,0 +1,418 @@
+/**
+ * Who gets which drive. A drive serves one cartridge for one purpose at a time, its *turn*. While
+ * others wait, in this process or another, a turn ends when it falls idle or has had its time.
+ *
+ * Invariants:
+ * - A drive is open only under its lock, and one lease at a time moves its tape.
+ * - Those who wait for a drive get it in the order in which they came.
+ * - A cartridge is taken out of a drive that is not to be used, and goes to another.
+ */
+
+import type { DriveState, Tapes } from "../../../base/media.ts";
+import {
+  ageOf,
+  DeviceError,
+  isGone,
+  POLL_MS,
+  type TapeEnv,
+  TapeError,
+  turnstileOf,
+} from "./hardware.ts";
+import type { Loader } from "./loader.ts";
+import { outOfService, type SetAside } from "./set_aside.ts";
+import type { Tape } from "./tape.ts";
+import type { TapeAlerts } from "./tape_alert.ts";
+
+const MINUTE_MS = 60_000;
+/** Changing cartridges takes minutes. Readers wait for one turn of copying, at most. */
+const TURN_MS = 5 * MINUTE_MS, RECALL_TURN_MS = 60 * MINUTE_MS;
+/** A turn is idle when no lease has followed the last for so long. */
+const LINGER_MS = 3000;
+/** An idle drive is kept open so long: opening it anew means a rewind to the label. */
+const KEEP_MS = 5 * MINUTE_MS;
+
+export interface Want {
+  readonly barcode: string;
+  /** `recall` is reading, in a long turn. `unload` is for this file alone. */
+  readonly purpose: "read" | "recall" | "write" | "label" | "unload";
+  /** It ends what the last lease began, so it gets into a turn that has had its time. */
+  readonly continues?: boolean;
+  /** Only this drive will do. The cartridge must not be in another. */
+  readonly drive?: number;
+  /** These drives have failed at it. */
+  readonly avoided?: ReadonlySet<number>;
+  /** It takes no drive from other work, and fails with `NoSpareDrive` instead of waiting. */
+  readonly isOptional?: boolean;
+}
+
+export class NoSpareDrive extends TapeError {}
+
+/** `isStuck`: the drive has the cartridge, and does not give it up for another drive. */
+export class LoadFailure extends DeviceError {
+  constructor(
+    { scope, message, errno }: DeviceError,
+    readonly drive: number,
+    readonly isStuck = false,
+  ) {
+    super(scope, message, errno);
+  }
+}
+
+export interface Lease extends Disposable {
+  /** Its place in the configuration. */
+  readonly drive: number;
+  readonly tape: Tape;
+  /** For how long the drive had been without a lease before this one. */
+  readonly idleMs: number;
+  /** Acts on the drive's TapeAlert flags. */
+  checkAlerts(): Promise<void>;
+  /** Ends the turn. The next lease opens the drive anew. */
+  close(): Promise<void>;
+  /** Takes the cartridge out of the drive. */
+  unload(): Promise<void>;
+}
+
+interface Turn {
+  readonly barcode: string;
+  readonly purpose: Want["purpose"];
+  since: number;
+  lengthMs: number;
+}
+
+function unlock(lock: Disposable | null): null {
+  lock?.[Symbol.dispose]();
+  return null;
+}
+
+/** A drive, as this process has it. */
+class Bay {
+  lock: Disposable | null = null;
+  /** Held while we wait for the lock. */
+  turnstile: Disposable | null = null;
+  turn: Turn | null = null;
+  mounted: { readonly barcode: string; readonly tape: Tape } | null = null;
+  /** The lock is not that of the device, which was gone. It serves for one unloading. */
+  hasStandInLock = false;
+  isBusy = false;
+  usedAt = 0;
+  /** Moved on the cartridges that it had before. */
+  earlierBytes = 0;
+
+  constructor(readonly nr: number) {}
+}
+
+interface Ticket {
+  readonly want: Want;
+  /** The drive that had the cartridge when the waiting began. */
+  readonly at: number | null;
+  readonly granted: PromiseWithResolvers<Bay>;
+  /** When the log is to say that other processes have the drives; null once it has. */
+  tellAt: number | null;
+}
+
+export class Drives implements Disposable {
+  readonly #bays: Bay[];
+  #waiting: Ticket[] = [];
+  #isWatching = false;
+  /** Why nothing more is granted. */
+  #end: { reason: unknown } | null = null;
+
+  constructor(
+    private readonly env: TapeEnv,
+    private readonly loader: Loader,
+    private readonly alerts: TapeAlerts,
+    private readonly aside: SetAside,
+  ) {
+    this.#bays = env.host.drives.map((_, nr) => new Bay(nr));
+  }
+
+  /** The cartridges that this process has in drives for writing. */
+  writing(): string[] {
+    return this.#bays.flatMap(({ turn }) => turn?.purpose === "write" ? turn.barcode : []);
+  }
+
+  /** Whether this process has the cartridge in a drive. */
+  has(barcode: string): boolean {
+    return this.#bays.some(({ mounted }) => mounted?.barcode === barcode);
+  }
+
+  state(): ReturnType<Tapes["state"]> {
+    const drives = this.#bays.map((bay): DriveState => ({
+      path: this.env.host.drives[bay.nr].path,
+      state: this.#stateOf(bay),
+      cartridge: (bay.turn ?? bay.mounted)?.barcode ?? null,
+      bytes: bay.earlierBytes + (bay.mounted?.tape.movedBytes ?? 0),
+    }));
+    return {
+      drives,
+      waiting: [...new Set(this.#waiting.flatMap(({ want }) => want.barcode || []))],
+    };
+  }
+
+  #stateOf({ lock, turn, mounted, isBusy, usedAt }: Bay): DriveState["state"] {
+    if (lock === null) return "unused";
+    if (turn === null || (!isBusy && ageOf(this.env.clock, usedAt) >= LINGER_MS)) return "idle";
+    if (mounted?.barcode !== turn.barcode) return "loading";
+    return turn.purpose === "read" ? "reading" : "writing";
+  }
+
+  async lease(want: Want): Promise<Lease> {
+    for (;;) {
+      const bay = await this.#wait(want), isInTheWay = bay.turn!.purpose === "unload";
+      using granted = new DisposableStack();
+      granted.defer(() => this.#giveBack(bay));
+      const tape = await (isInTheWay ? this.#unload(bay) : this.#mount(bay, want))
+        .catch((e: unknown) => {
+          const isOfDrive = e instanceof DeviceError && e.scope !== "cartridge";
+          throw isOfDrive ? new LoadFailure(e, bay.nr, isInTheWay) : e;
+        });
+      if (!tape) continue;
+      const held = granted.move();
+      return {
+        tape,
+        drive: bay.nr,
+        idleMs: ageOf(this.env.clock, bay.usedAt),
+        close: () => this.#endTurn(bay),
+        unload: () => this.#unload(bay),
+        checkAlerts: () => this.#checkAlerts(bay),
+        [Symbol.dispose]: () => held.dispose(),
+      };
+    }
+  }
+
+  /** Empties a drive, without reading what it has. */
+  async empty(drive: number): Promise<void> {
+    const bay = await this.#enqueue({ barcode: "", purpose: "unload", drive }, null);
+    await this.#unload(bay).finally(() => this.#giveBack(bay));
+  }
+
+  async #endTurn(bay: Bay): Promise<void> {
+    bay.turn = null;
+    await this.#close(bay);
+  }
+
+  async #unload(bay: Bay): Promise<void> {
+    await this.#endTurn(bay);
+    await this.loader.unload(bay.nr);
+  }
+
+  /** The work goes on without the flags if they cannot be read. */
+  async #checkAlerts({ nr, mounted }: Bay, isAfterLoad = false): Promise<void> {
+    if (mounted === null || this.#end !== null) return;
+    try {
+      await this.alerts.check(nr, mounted.tape.drive, mounted.barcode, isAfterLoad);
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      // After a reset the driver refuses this too, and that failure has been told.
+      if (!mounted.tape.isLost) {
+        this.env.monitor.log(`warning: target ${this.env.name}: ${e.message}`);
+      }
+      // A drive reports a reset only once, by failing a command. This may have been the one.
+      mounted.tape.losePosition();
+    }
+  }
+
+  async #close(bay: Bay): Promise<void> {
+    const { mounted } = bay;
+    try {
+      await this.#checkAlerts(bay);
+    } finally {
+      bay.earlierBytes += bay.mounted?.tape.movedBytes ?? 0;
+      bay.mounted = null;
+      await mounted?.tape.drive.close();
+    }
+  }
+
+  async #wait(want: Want): Promise<Bay> {
+    const own = this.#bays.find(({ turn }) => turn?.barcode === want.barcode);
+    return await this.#enqueue(want, own?.nr ?? await this.loader.driveOf(want.barcode));
+  }
+
+  async #enqueue(want: Want, at: number | null): Promise<Bay> {
+    const tellAt = this.env.clock.now() + MINUTE_MS;
+    const ticket = { want, at, granted: Promise.withResolvers<Bay>(), tellAt };
+    if (want.continues) this.#waiting.unshift(ticket);
+    else this.#waiting.push(ticket);
+    this.#dispatch();
+    if (!this.#isWatching) void this.#watch();
+    return await ticket.granted.promise;
+  }
+
+  async #mount(bay: Bay, { barcode, purpose }: Want): Promise<Tape | null> {
+    await this.alerts.cleanIfDue(bay.nr, () => this.#close(bay));
+    const { mounted, turn } = bay, isToBeLabelled = purpose === "label";
+    if (mounted?.barcode === barcode && !mounted.tape.isLost && !isToBeLabelled) {
+      return mounted.tape;
+    }
+    try {
+      await this.#close(bay);
+      // What an operator has done while the drive was closed is not known.
+      const isLoad = this.env.host.changer === null ||
+        await this.loader.driveOf(barcode) !== bay.nr;
+      const tape = await this.loader.mount(bay.nr, barcode, isToBeLabelled);
+      bay.mounted = tape && { barcode, tape };
+      // Else a slow load would use up the turn.
+      if (mounted?.barcode !== barcode) turn!.since = this.env.clock.now();
+      await this.#checkAlerts(bay, isLoad);
+      return tape;
+    } finally {
+      if (bay.mounted === null) bay.turn = null;
+    }
+  }
+
+  #giveBack(bay: Bay): void {
+    if (bay.hasStandInLock) bay.lock = unlock(bay.lock);
+    bay.isBusy = false;
+    bay.usedAt = this.env.clock.now();
+    this.#dispatch();
+  }
+
+  async #watch(): Promise<void> {
+    this.#isWatching = true;
+    try {
+      while (this.#end === null && (this.#waiting.length > 0 || this.#bays.some((b) => b.lock))) {
+        await this.env.clock.sleep(POLL_MS);
+        this.#dispatch();
+      }
+    } catch (reason) {
+      this.#stop(reason);
+    }
+    this.#isWatching = false;
+  }
+
+  #dispatch(): void {
+    const awaited = new Set<Bay>();
+    this.#waiting = this.#waiting.filter((ticket) => {
+      try {
+        if (this.#end !== null) throw this.#end.reason;
+        return !this.#serve(ticket, awaited);
+      } catch (e) {
+        ticket.granted.reject(e);
+        return false;
+      }
+    });
+    for (const bay of this.#bays) {
+      if (!awaited.has(bay)) bay.turnstile = unlock(bay.turnstile);
+      if (bay.lock !== null && !bay.isBusy && this.#isToBeReleased(bay)) {
+        this.#release(bay).catch((reason: unknown) => this.#stop(reason));
+      }
+    }
+  }
+
+  /** `awaited`: the drives that earlier tickets wait for. */
+  #serve(ticket: Ticket, awaited: Set<Bay>): boolean {
+    const { want, at, granted } = ticket;
+    const own = this.#bays.find(({ turn }) =>
+      want.barcode !== "" && turn?.barcode === want.barcode
+    );
+    const isThere = at !== null && (this.#bays[at].mounted ?? want).barcode === want.barcode;
+    const only = own?.nr ?? (isThere ? at : want.drive), usable = this.#usableFor(want);
+    const bays = only === undefined ? usable : [this.#bays[only]];
+    const isInTheWay = want.drive === undefined && !usable.includes(bays[0]);
+    const purpose = isInTheWay ? "unload" : want.purpose === "recall" ? "read" : want.purpose;
+    const joins = own?.turn?.purpose === purpose;
+    const bay = bays.find((bay) => {
+      if (bay.isBusy || (want.isOptional && !joins && !this.#isSpare(bay))) return false;
+      if (joins && (want.continues || !this.#hasHadItsTime(bay))) return true;
+      if (awaited.has(bay)) return false;
+      if (bay.lock === null) return this.#tryToLock(bay, purpose);
+      return (joins || this.#isFree(bay)) && !this.#isWantedElsewhere(bay);
+    });
+    if (bay === undefined) {
+      if (want.isOptional) throw new NoSpareDrive("no drive is free");
+      for (const bay of bays) awaited.add(bay);
+      if (bays.every(({ lock }) => lock === null)) this.#tellOfWaiting(ticket);
+      return false;
+    }
+    const since = this.env.clock.now(), { barcode } = want;
+    if (!joins) bay.turn = { barcode, purpose, since, lengthMs: TURN_MS };
+    if (want.purpose === "recall") bay.turn!.lengthMs = RECALL_TURN_MS;
+    bay.isBusy = true;
+    granted.resolve(bay);
+    return true;
+  }
+
+  #tellOfWaiting(ticket: Ticket): void {
+    const { clock, monitor, name } = this.env;
+    if (clock.now() < (ticket.tellAt ?? Infinity)) return;
+    ticket.tellAt = null;
+    monitor.log(`target ${name}: ${ticket.want.barcode} waits for a drive that has other work`);
+  }
+
+  /** The one that was idle longest comes first. */
+  #usableFor({ drive, avoided }: Want): Bay[] {
+    const usable = drive === undefined ? this.aside.drivesToUse(avoided) : [drive];
+    if (usable.length === 0) throw new TapeError(outOfService("every drive", "DRIVE"));
+    return usable.map((nr) => this.#bays[nr]).sort((a, b) => a.usedAt - b.usedAt);
+  }
+
+  #isSpare({ nr, turn, usedAt }: Bay): boolean {
+    return !this.aside.isDriveAside(nr) &&
+      (turn === null || ageOf(this.env.clock, usedAt) >= LINGER_MS);
+  }
+
+  #hasHadItsTime({ turn }: Bay): boolean {
+    return turn === null || ageOf(this.env.clock, turn.since) >= turn.lengthMs;
+  }
+
+  /** A writer is about to read back what it wrote, which is worth the moment that it takes to ask. */
+  #isFree(bay: Bay): boolean {
+    const idleMs = ageOf(this.env.clock, bay.usedAt);
+    if (bay.turn === null || idleMs >= LINGER_MS) return true;
+    return this.#hasHadItsTime(bay) && (idleMs >= POLL_MS || bay.turn.purpose !== "write");
+  }
+
+  #lockName({ nr }: Bay): string {
+    return this.env.host.drives[nr].lockName();
+  }
+
+  #tryToLock(bay: Bay, purpose: Want["purpose"]): boolean {
+    const { host, name: target } = this.env;
+    // Only the robot takes part in emptying a drive whose device is gone.
+    const isForRobot = purpose === "unload" && host.changer !== null && isGone(host.drives[bay.nr]);
+    let name: string;
+    try {
+      name = isForRobot ? `gone-${target}-${bay.nr}` : this.#lockName(bay);
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      throw new LoadFailure(new DeviceError("drive", e.message), bay.nr, purpose === "unload");
+    }
+    bay.turnstile ??= host.tryLock(turnstileOf(name));
+    bay.lock = bay.turnstile && host.tryLock(name);
+    if (bay.lock === null) return false;
+    bay.turnstile = unlock(bay.turnstile);
+    bay.hasStandInLock = isForRobot;
+    return true;
+  }
+
+  #isWantedElsewhere(bay: Bay): boolean {
+    try {
+      using turnstile = this.env.host.tryLock(turnstileOf(this.#lockName(bay)));
+      return turnstile === null;
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      return true; // The device is gone: it is let go, and its next user hears why.
+    }
+  }
+
+  #isToBeReleased(bay: Bay): boolean {
+    return this.#end !== null || ageOf(this.env.clock, bay.usedAt) >= KEEP_MS ||
+      (this.#isFree(bay) && this.#isWantedElsewhere(bay));
+  }
+
+  async #release(bay: Bay): Promise<void> {
+    bay.isBusy = true;
+    await this.#endTurn(bay);
+    bay.lock = unlock(bay.lock);
+    bay.isBusy = false;
+  }
+
+  #stop(reason: unknown): void {
+    this.#end ??= { reason };
+    this.#dispatch();
+  }
+
+  [Symbol.dispose](): void {
+    this.#stop(new TapeError("it is closed"));
+  }
+}

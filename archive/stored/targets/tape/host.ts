@@ -1,0 +1,45 @@
+/** The real drives, changer, locks and records of a tape target. Making it touches nothing. */
+
+import { constants, existsSync } from "node:fs";
+import { dirname } from "node:path";
+import process from "node:process";
+import { closeFd, O_RDWR } from "../../../../fs/sys/libc.ts";
+import type { TapeSettings } from "../../../base/policy/schema.ts";
+import { reasonOfCall } from "../disk_file.ts";
+import { openPrivate, tryLockFile } from "../lock_file.ts";
+import { TapeError, type TapeHost } from "./hardware.ts";
+import { MtxChanger } from "./mtx.ts";
+import { StDrive } from "./st.ts";
+
+function inDirectory<T>(path: string, call: () => T): T {
+  try {
+    Deno.mkdirSync(dirname(dirname(path)), { recursive: true });
+    Deno.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+    return call();
+  } catch (e) {
+    throw new TapeError(`cannot open ${path}: ${reasonOfCall(e)}`);
+  }
+}
+
+/** The locks are not in the spool: archives with different spools can share a library. */
+export const systemHost = (
+  { drives, changer, records }: TapeSettings,
+  runtimeDir: string,
+): TapeHost => ({
+  drives: drives.map((path) => new StDrive(path)),
+  changer: changer === undefined ? null : new MtxChanger(changer),
+  tryLock(name) {
+    const path = `${runtimeDir}/tape/${name}.lock`;
+    return inDirectory(path, () => tryLockFile(path));
+  },
+  recordsPath: records,
+  openRecords(creates) {
+    if (!existsSync(records)) {
+      if (!creates) return null;
+      // They have the names of all files.
+      inDirectory(records, () => closeFd(openPrivate(records, O_RDWR | constants.O_CREAT)));
+    }
+    return new (process.getBuiltinModule("node:sqlite").DatabaseSync)(records);
+  },
+  closeRecords: (database) => database.close(),
+});

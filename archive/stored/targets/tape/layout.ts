@@ -1,0 +1,144 @@
+/**
+ * The bytes of a file on tape (docs/spec/tape-format.md): a head that says what it is, a body, and a
+ * trailer with the sum of both. Head and body together are one tar archive.
+ */
+
+import { EOPNOTSUPP } from "../../../../format/errno.ts";
+import { bytesOfText, textOfBytes } from "../../../../format/text.ts";
+import type { Hasher, Hashers } from "../../../base/hasher.ts";
+import { isCount, isId, isText, parseJson } from "../../../base/json.ts";
+import { sha256Of } from "../../pack/manifest.ts";
+import { headerOf, TAR_BLOCK } from "../../pack/tar.ts";
+import { isKey } from "../../../base/keys.ts";
+import { TapeError } from "./hardware.ts";
+
+const TAPE_FORMAT = 1;
+export const RECORD_BYTES = 256 << 10;
+export const HEAD_BYTES = 4 * TAR_BLOCK;
+/** A sum in hexadecimal. */
+export const TRAILER_BYTES = 64;
+export const FOLDER = ".archive/tape/";
+
+export const isBarcode = (text: unknown): boolean => isText(text) && /^[\w-]{1,32}$/.test(text);
+
+/** `test`: a file of `scoutfs archive tape test`, which belongs to no set. */
+const KINDS_WITHOUT_KEY = ["label", "checkpoint", "manifests", "test"] as const;
+
+export type Contents =
+  | { readonly kind: typeof KINDS_WITHOUT_KEY[number] }
+  | { readonly kind: "pack"; readonly key: string; readonly size: number };
+
+export type Head = Contents & {
+  /** The same on all cartridges of a target. */
+  readonly set: string;
+  /** Drawn anew each time the cartridge is labelled. */
+  readonly cartridge: string;
+  readonly barcode: string;
+  readonly file: number;
+  /** Orders all files of a set. */
+  readonly serial: number;
+};
+
+const isHead = (h: Head): boolean =>
+  isId(h.set) && isId(h.cartridge) && isBarcode(h.barcode) && isCount(h.file) &&
+  isCount(h.serial) &&
+  (h.kind === "pack"
+    ? isText(h.key) && isKey(h.key) && isCount(h.size)
+    : KINDS_WITHOUT_KEY.includes(h.kind));
+
+export const memberHeader = (name: string, size: number, { serial }: Head): Uint8Array =>
+  headerOf({
+    ...{ path: FOLDER + name, size, mode: 0o600, uid: 0, gid: 0 },
+    mtime: { sec: Math.floor(serial / 1000), nsec: 0 },
+  });
+
+function encodeHead(head: Head): Uint8Array {
+  const line = `${JSON.stringify({ format: TAPE_FORMAT, ...head })}\n`;
+  const bytes = new Uint8Array(HEAD_BYTES).fill(0x0a), size = HEAD_BYTES - TAR_BLOCK;
+  bytes.set(memberHeader(`${head.barcode}.${head.file}.json`, size, head));
+  bytes.set(bytesOfText(line + sha256Of(bytesOfText(line))), TAR_BLOCK);
+  return bytes;
+}
+
+/** Null for a record that begins no file of ours. */
+export function decodeHead(record: Uint8Array): Head | null {
+  const [line, sum] = textOfBytes(record.subarray(TAR_BLOCK, HEAD_BYTES)).split("\n");
+  if (sha256Of(bytesOfText(`${line}\n`)) !== sum) return null;
+  const head = parseJson<Head & { format: number }>(line, ({ format }) => isCount(format));
+  if (head !== null && head.format > TAPE_FORMAT) {
+    throw new TapeError(`the tape has format ${head.format}: it needs a newer scoutfs`, EOPNOTSUPP);
+  }
+  return head !== null && isHead(head) ? head : null;
+}
+
+/** The sum of a file, record by record; only its end shows which record has the trailer. */
+export class FileSum implements Disposable {
+  readonly #hasher: Hasher;
+  #last: Uint8Array | null = null;
+  #bytes = 0;
+  #endsPadded = false;
+
+  constructor(hashers: Hashers, private readonly head: Head | null) {
+    this.#hasher = hashers.begin({ length: head?.kind === "pack" ? head.size : Infinity });
+  }
+
+  async add(record: Uint8Array): Promise<void> {
+    if (this.#last !== null) await this.#hasher.update(this.#last);
+    await this.#hasher.update(record.subarray(0, -TRAILER_BYTES));
+    this.#last = record.slice(-TRAILER_BYTES);
+    this.#bytes += record.length;
+    this.#endsPadded = record.at(-TRAILER_BYTES - 1) === 0;
+  }
+
+  /** Whether it has come to its trailer, unlike a file that was cut off. Only a pack tells its size. */
+  get isComplete(): boolean {
+    const { head } = this;
+    return head?.kind === "pack"
+      ? this.#bytes >= HEAD_BYTES + head.size + 2 * TAR_BLOCK + TRAILER_BYTES
+      : this.#endsPadded && /^[0-9a-f]{64}$/.test(textOfBytes(this.#last!));
+  }
+
+  /** Of all but the place of the trailer. Can be taken once. */
+  async digest(): Promise<string> {
+    return (await this.#hasher.finish()).sha256;
+  }
+
+  async matches(): Promise<boolean> {
+    return this.#last !== null && textOfBytes(this.#last) === await this.digest();
+  }
+
+  [Symbol.dispose](): void {
+    this.#hasher[Symbol.dispose]();
+  }
+}
+
+/** The records of a file. Each is good until the second after it is asked for. */
+export async function* recordsOf(
+  head: Head,
+  body: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+  hashers: Hashers,
+) {
+  const pair = [new Uint8Array(RECORD_BYTES), new Uint8Array(RECORD_BYTES)];
+  using sum = new FileSum(hashers, head);
+  let used = 0;
+  async function* add(chunk: Uint8Array) {
+    for (let at = 0; at < chunk.length;) {
+      const part = chunk.subarray(at, at + RECORD_BYTES - used);
+      pair[0].set(part, used);
+      at += part.length;
+      if ((used += part.length) < RECORD_BYTES) return;
+      await sum.add(pair[0]);
+      yield pair[0];
+      pair.reverse();
+      used = 0;
+    }
+  }
+  yield* add(encodeHead(head));
+  for await (const chunk of body) yield* add(chunk);
+  // Two blocks of zeros end the archive.
+  yield* add(new Uint8Array(2 * TAR_BLOCK));
+  if (used > RECORD_BYTES - TRAILER_BYTES) yield* add(new Uint8Array(RECORD_BYTES - used));
+  await sum.add(pair[0].fill(0, used));
+  pair[0].set(bytesOfText(await sum.digest()), RECORD_BYTES - TRAILER_BYTES);
+  yield pair[0];
+}

@@ -1,0 +1,442 @@
+/** Who brings cartridges to the drives: a library's changer, or an operator who is asked. */
+
+import { EBUSY } from "../../../../format/errno.ts";
+import { isSameBarcode, isUnexamined, matching, Untagged } from "./barcodes.ts";
+import { type DriveNumber, numberDrives } from "./drive_numbers.ts";
+import {
+  AbsentCartridge,
+  ageOf,
+  type Changer,
+  command,
+  DeviceError,
+  type Element,
+  isCleaningCartridge,
+  isGone,
+  type OpenDrive,
+  type TapeEnv,
+  TapeError,
+  waitForLock,
+} from "./hardware.ts";
+import type { Records } from "./records.ts";
+import { type SetAside, slotPart } from "./set_aside.ts";
+import { isScratch, Tape } from "./tape.ts";
+
+/**
+ * A drive's `nr` is its place in the configuration. The caller of `mount`, `unload` and `clean` has
+ * the drive's lock, and has closed it.
+ */
+export interface Loader {
+  /** Tells whether a cartridge can be loaded, or may be among those without a barcode. */
+  presence(): Promise<(barcode: string) => boolean>;
+  /** The drive that has the cartridge; null if any can get it. Fails for one that is away. */
+  driveOf(barcode: string): Promise<number | null>;
+  /** The caller checks the label. Null: the cartridge is elsewhere by now. */
+  mount(nr: number, barcode: string, isToBeLabelled: boolean): Promise<Tape | null>;
+  unload(nr: number): Promise<void>;
+  /** Returns the barcode of a cleaning cartridge that is free. Fails if there is none. */
+  cleaner(): Promise<string>;
+  /** Leaves the drive empty. */
+  clean(nr: number, cleaner: string): Promise<void>;
+}
+
+const READY_POLL_MS = 1000;
+const READY_MS = 300_000;
+/** At its first load an LTO-9 cartridge is calibrated, for up to two hours. */
+const CALIBRATION_MS = 3 * 3600_000;
+const STATUS_MS = 10_000;
+/** A drive ejects a cleaning cartridge when it is done, which takes a few minutes. */
+const CLEANING = { leastMs: 180_000, pollMs: 30_000, mostMs: 900_000 };
+
+export const freeIn = (elements: readonly Element[], kind: Element["kind"]): Element[] => {
+  const homes = new Set(elements.map((e) => e.source));
+  const free = elements.filter((e) => e.kind === kind && e.barcode === null);
+  return [...free.filter((e) => !homes.has(e.nr)), ...free.filter((e) => homes.has(e.nr))];
+};
+
+/** Waits for a cartridge that is getting ready. Null: the drive has none. */
+async function openWhenReady(
+  { host, clock, monitor }: TapeEnv,
+  nr: number,
+): Promise<OpenDrive | null> {
+  const drive = host.drives[nr];
+  for (let waited = 0; waited < CALIBRATION_MS; waited += READY_POLL_MS) {
+    const open = await drive.open();
+    if (open !== null || !await drive.isLoading()) return open;
+    if (waited === READY_MS) monitor.log(`waiting for ${drive.path}, which may be calibrating`);
+    await clock.sleep(READY_POLL_MS);
+  }
+  throw new DeviceError("medium", `${drive.path} does not get ready with its cartridge`);
+}
+
+async function eject(env: TapeEnv, nr: number): Promise<void> {
+  const drive = await openWhenReady(env, nr);
+  await drive?.eject().finally(() => drive.close());
+}
+
+/** For what a drive does without the wanted cartridge, which so cannot be at fault. */
+function blameDrive(e: unknown): never {
+  const isOpen = e instanceof DeviceError && e.scope !== "moment";
+  throw isOpen ? new DeviceError("drive", e.message, e.errno) : e;
+}
+
+const noneFree = (kind: Element["kind"], from: Element): TapeError =>
+  new TapeError(
+    kind === "mail"
+      ? `no mail slot is free: empty one, or take it out of slot ${from.nr}`
+      : "no slot of the library is free: export a cartridge",
+  );
+
+export class Library implements Loader {
+  #status: { at: number; elements: Promise<Element[]> } | null = null;
+  /** The library's numbers of the configured drives, and the serial numbers that they go by. */
+  #numbers: (DriveNumber | TapeError)[] = [];
+  #numberedSerials: string | null = null;
+  readonly #untagged: Untagged;
+
+  constructor(
+    private readonly env: TapeEnv,
+    private readonly changer: Changer,
+    private readonly aside: SetAside,
+    private readonly records: Records,
+  ) {
+    this.#untagged = new Untagged(records);
+  }
+
+  /** It may be some seconds old: a large library takes that long to answer. */
+  status(): Promise<Element[]> {
+    const { clock } = this.env;
+    if (this.#status === null || ageOf(clock, this.#status.at) > STATUS_MS) {
+      const status = this.#status = { at: clock.now(), elements: this.#current() };
+      // Its callers get the failure, and later ones ask again.
+      status.elements.catch(() => this.#status === status && (this.#status = null));
+    }
+    return this.#status.elements;
+  }
+
+  async #current(): Promise<Element[]> {
+    using _lock = await waitForLock(this.env, this.changer.lockName());
+    return await this.#read();
+  }
+
+  /** A path can come to mean another drive, so the serial numbers are looked at each time. */
+  async #read(): Promise<Element[]> {
+    const { host: { drives }, monitor, name } = this.env;
+    const elements = this.#untagged.named(await this.changer.status());
+    const serials = this.#serials();
+    if (`${serials}` === this.#numberedSerials) return elements;
+    this.#numbers = numberDrives(drives, serials, await this.changer.driveIdentifiers());
+    // The library may not have seen a new drive yet.
+    const areAllFound = !this.#numbers.some((number) => number instanceof TapeError);
+    this.#numberLastDrive(elements);
+    this.#numberedSerials = areAllFound ? `${serials}` : null;
+    const guessed = drives.filter((_, nr) => (this.#numbers[nr] as DriveNumber).isGuess);
+    if (
+      areAllFound && guessed.length > 0 && elements.filter((e) => e.kind === "drive").length > 1
+    ) {
+      const paths = guessed.map(({ path }) => path).join(", ");
+      const what = `the library does not tell the serial number of ${paths}`;
+      monitor.log(`warning: target ${name}: ${what}, so \`drives\` must be in the library's order`);
+    }
+    return elements;
+  }
+
+  /** A drive whose device is gone keeps its last one, so that the robot can take its cartridge out. */
+  #serials(): (string | null)[] {
+    const { records, env: { host: { drives } } } = this, noted = records.noted("serials");
+    const present = drives.map((drive) => drive.identity().serial);
+    const news = drives.flatMap(({ path }, nr) =>
+      present[nr] === null || present[nr] === noted[path] ? [] : [[path, present[nr]] as const]
+    );
+    if (news.length > 0) {
+      records.revise(
+        "serials",
+        () => ({ ...records.noted("serials"), ...Object.fromEntries(news) }),
+      );
+    }
+    return drives.map((drive, nr) => {
+      const last = noted[drive.path] ?? null;
+      return present[nr] ?? (isGone(drive) && !present.includes(last) ? last : null);
+    });
+  }
+
+  /** A device that is gone, and of which nothing is known, can only be the one drive that is left. */
+  #numberLastDrive(elements: readonly Element[]): void {
+    const unknown = [...this.#numbers.keys()].filter((nr) =>
+      this.#numbers[nr] instanceof TapeError
+    );
+    const left = elements.filter((e) => e.kind === "drive" && this.#driveAt(e) === null);
+    if (unknown.length !== 1 || left.length !== 1) return;
+    if (!isGone(this.env.host.drives[unknown[0]])) return;
+    this.#numbers[unknown[0]] = { nr: left[0].nr, isGuess: false };
+  }
+
+  /** As of the last status. Fails for a drive that is not the library's. */
+  numberOf(nr: number): DriveNumber {
+    const number = this.#numbers[nr];
+    if (number instanceof TapeError) throw new DeviceError("drive", number.message);
+    return number;
+  }
+
+  #elementOf(elements: readonly Element[], nr: number): Element {
+    const number = this.numberOf(nr).nr;
+    const element = elements.find((e) => e.kind === "drive" && e.nr === number);
+    if (element === undefined) throw this.#misordered(nr, "does not exist");
+    return element;
+  }
+
+  /** The configured drive that an element is, if it is one. */
+  #driveAt({ kind, nr }: Element): number | null {
+    const at = this.#numbers.findIndex((n) => !(n instanceof TapeError) && n.nr === nr);
+    return kind === "drive" && at >= 0 ? at : null;
+  }
+
+  /** Makes the move that `choose` finds in the present state, if any; returns that. */
+  async #move(choose: (elements: Element[]) => [from: Element, to: Element] | null) {
+    using _lock = await waitForLock(this.env, this.changer.lockName());
+    try {
+      const move = choose(await this.#read());
+      if (move === null) return null;
+      await this.changer.move(...move);
+      this.#untagged.moved(...move);
+      return move;
+    } finally {
+      this.#status = null;
+    }
+  }
+
+  /**
+   * Moves the cartridge that `find` finds in the present state, if any, to a free place, which it
+   * returns. A place that refuses it is set aside, once another has taken it.
+   */
+  async moveToFree(kind: "slot" | "mail", find: (elements: Element[]) => Element | null) {
+    const { aside } = this, refusals = new Map<number, DeviceError>();
+    for (;;) {
+      const tried: Element[] = [];
+      try {
+        await this.#move((elements) => {
+          const from = find(elements);
+          if (from === null) return null;
+          const rank = ({ nr }: Element) =>
+            aside.faultOf(slotPart(nr)) ? 2 : Number(nr !== from.source);
+          const [to] = freeIn(elements, kind).filter(({ nr }) => !refusals.has(nr))
+            .sort((a, b) => rank(a) - rank(b));
+          if (to === undefined) throw [...refusals.values()].at(-1) ?? noneFree(kind, from);
+          tried.push(to);
+          return [from, to];
+        });
+      } catch (e) {
+        // A whole magazine can be out of reach. Any other failure is the slot's only the first time.
+        const goesOn = e instanceof DeviceError && tried.length > 0 &&
+          (e.scope === "slot" || !refusals.values().some(({ scope }) => scope !== "slot"));
+        if (!goesOn) throw e;
+        refusals.set(tried[0].nr, e);
+        continue;
+      }
+      if (tried.length === 0) return null;
+      aside.worked([slotPart(tried[0].nr)], "load");
+      for (const [nr, { message: reason }] of refusals) {
+        aside.add(slotPart(nr), { work: "load", reason });
+      }
+      return tried[0];
+    }
+  }
+
+  async #withinReach(): Promise<string[]> {
+    return (await this.status()).flatMap((e) => this.#isWithinReach(e) && e.barcode || []);
+  }
+
+  async presence(): Promise<(barcode: string) => boolean> {
+    const inside = await this.#withinReach();
+    if (inside.some(isUnexamined)) return () => true;
+    const byBeginning = Map.groupBy(inside, (barcode) => barcode.slice(0, 6));
+    return (barcode) =>
+      byBeginning.get(barcode.slice(0, 6))?.some((other) => isSameBarcode(other, barcode)) ?? false;
+  }
+
+  /** The names of the cartridges whose labels have to be read to find `wanted`, or else all. */
+  async unexamined(wanted: string | null): Promise<string[]> {
+    const inside = await this.#withinReach();
+    const isFound = wanted !== null && inside.some((barcode) => isSameBarcode(barcode, wanted));
+    return isFound ? [] : inside.filter(isUnexamined);
+  }
+
+  /** It cannot be read, and is left alone from now on. */
+  async giveUpExamining(name: string): Promise<void> {
+    const element = (await this.#current()).find(({ barcode }) => barcode === name);
+    if (element !== undefined) this.#untagged.rename(element, "");
+    this.#status = null;
+  }
+
+  forgetExamined(): void {
+    this.#untagged.forget();
+    this.#status = null;
+  }
+
+  #isWithinReach(element: Element): boolean {
+    return element.kind === "slot" || this.#driveAt(element) !== null;
+  }
+
+  #find(elements: readonly Element[], barcode: string): Element {
+    const inside = elements.filter(({ kind }) => kind !== "mail"), subject = `cartridge ${barcode}`;
+    const [found, twin] = matching(inside, (e) => e.barcode ?? "", barcode);
+    if (found === undefined) {
+      const advice = `put it into a mail slot, and run ${command("import")}`;
+      throw new AbsentCartridge(`${subject} is not in the library: ${advice}`);
+    }
+    if (twin !== undefined) {
+      throw new DeviceError(
+        "cartridge",
+        `${subject} is in the library twice: take the wrong one out`,
+      );
+    }
+    if (this.#isWithinReach(found)) return found;
+    const where = `drive ${found.nr}, which is not among \`drives\` or is gone`;
+    throw new AbsentCartridge(`${subject} is in ${where}: unload it`);
+  }
+
+  async driveOf(barcode: string): Promise<number | null> {
+    return this.#driveAt(this.#find(await this.status(), barcode));
+  }
+
+  async mount(nr: number, barcode: string, isToBeLabelled: boolean): Promise<Tape | null> {
+    const elements = await this.#current(), place = this.#find(elements, barcode);
+    this.#status = null;
+    if (place.kind === "drive" && this.#driveAt(place) !== nr) return null;
+    const element = this.#elementOf(elements, nr);
+    // A blank tape cannot say which it is: only seeing it arrive proves that.
+    const isThere = place.kind === "drive" && !isToBeLabelled;
+    const open = isThere && await openWhenReady(this.env, nr) || await this.#fetch(nr, barcode);
+    const tape = open && await Tape.open(open, this.env.hashers);
+    if (tape === null) return null;
+    const { label } = tape, found = typeof label === "object" ? label.barcode : "";
+    if (!this.#untagged.rename(element, found)) return tape;
+    this.#status = null;
+    if (isUnexamined(barcode) || isSameBarcode(found, barcode)) return tape;
+    await tape.drive.close();
+    return null;
+  }
+
+  /** Null: another drive has got the cartridge. */
+  async #fetch(nr: number, barcode: string): Promise<OpenDrive | null> {
+    await this.unload(nr).catch(blameDrive);
+    const stray = await this.env.host.drives[nr].open().catch(blameDrive);
+    await stray?.close();
+    if (stray !== null) throw this.#misordered(nr, "has a cartridge, while it is empty");
+    if (!await this.#load(nr, barcode)) return null;
+    // A drive takes a moment to notice its cartridge.
+    for (let waited = 0; waited < READY_MS; waited += READY_POLL_MS) {
+      const open = await openWhenReady(this.env, nr);
+      if (open !== null) return open;
+      await this.env.clock.sleep(READY_POLL_MS);
+    }
+    const { message } = this.#misordered(nr, "does not get ready with the cartridge that it got");
+    // In a wrong order of `drives` the cartridge is in another drive, and so would each next one be.
+    throw this.numberOf(nr).isGuess && this.env.host.drives.length > 1
+      ? new TapeError(message)
+      : new DeviceError("medium", message);
+  }
+
+  /** False: another drive has got the cartridge. */
+  async #load(nr: number, barcode: string): Promise<boolean> {
+    const moved = await this.#move((elements) => {
+      const from = this.#find(elements, barcode);
+      return from.kind === "drive" ? null : [from, this.#elementOf(elements, nr)];
+    });
+    return moved !== null;
+  }
+
+  #misordered(nr: number, what: string): DeviceError {
+    const { path } = this.env.host.drives[nr], { nr: number, isGuess } = this.numberOf(nr);
+    const advice = isGuess ? "list `drives` in the library's order" : "check the drive";
+    return new DeviceError("drive", `${path} ${what} as the library's drive ${number}: ${advice}`);
+  }
+
+  async unload(nr: number): Promise<void> {
+    const { barcode } = this.#elementOf(await this.#current(), nr);
+    if (barcode === null) return;
+    await eject(this.env, nr).catch((e: unknown) => {
+      // A library can make a drive eject that no longer answers its host.
+      const isOursToTake = e instanceof DeviceError && e.errno !== EBUSY && this.env.owns(barcode);
+      if (!isOursToTake || e.scope === "moment") throw e;
+    });
+    await this.moveToFree("slot", (elements) => {
+      const drive = this.#elementOf(elements, nr);
+      return drive.barcode === null ? null : drive;
+    });
+  }
+
+  async cleaner(): Promise<string> {
+    const found = (await this.status())
+      .find(({ kind, barcode }) => kind === "slot" && isCleaningCartridge(barcode ?? ""));
+    if (found !== undefined) return found.barcode!;
+    throw new TapeError(
+      "put a cleaning cartridge (CLN…) into a slot, or have the library clean it",
+    );
+  }
+
+  async clean(nr: number, cleaner: string): Promise<void> {
+    const { clock } = this.env, { leastMs, pollMs, mostMs } = CLEANING;
+    await this.unload(nr);
+    if (!await this.#load(nr, cleaner)) throw new TapeError(`another drive has ${cleaner}`);
+    await clock.sleep(leastMs);
+    for (let waited = leastMs;; waited += pollMs) {
+      try {
+        return await this.unload(nr);
+      } catch (e) {
+        // The robot cannot take the cartridge while the drive is still at work.
+        if (!(e instanceof TapeError) || waited >= mostMs) throw e;
+      }
+      await clock.sleep(pollMs);
+    }
+  }
+}
+
+const OPERATOR_POLL_MS = 2000;
+/** For so long all other work on the drive waits for the operator. */
+const OPERATOR_MS = 600_000;
+/** After that the request stands, and for so long other cartridges are not ejected for it. */
+const STANDING_MS = 3600_000;
+
+export class Operator implements Loader {
+  /** When the waiting for a cartridge was given up. */
+  readonly #unanswered = new Map<string, number>();
+
+  constructor(private readonly env: TapeEnv) {}
+
+  presence = () => Promise.resolve(() => true);
+  driveOf = () => Promise.resolve(0);
+  unload = (nr: number) => eject(this.env, nr);
+  cleaner = () => Promise.reject(new TapeError("insert a cleaning cartridge when it is idle"));
+  clean = this.cleaner;
+
+  async mount(nr: number, barcode: string, isToBeLabelled: boolean): Promise<Tape> {
+    const { host, clock, monitor, name } = this.env, drive = host.drives[nr];
+    const request = `insert cartridge ${barcode} into ${drive.path}`;
+    const subject = `operator of ${name}`, gaveUp = this.#unanswered.get(barcode);
+    const isStanding = gaveUp !== undefined && ageOf(clock, gaveUp) < STANDING_MS;
+    for (let waited = 0; waited < OPERATOR_MS; waited += OPERATOR_POLL_MS) {
+      const open = await openWhenReady(this.env, nr);
+      const tape = open && await Tape.open(open, this.env.hashers).catch(async (e: unknown) => {
+        // It may be another cartridge, which would keep out all others.
+        if (e instanceof DeviceError && e.scope === "medium") await eject(this.env, nr);
+        throw e;
+      });
+      const found = typeof tape?.label === "object" ? tape.label.barcode : tape?.label;
+      const isRight = typeof tape?.label === "object" && isSameBarcode(tape.label.barcode, barcode);
+      if (isRight || (isToBeLabelled && tape !== null && isScratch(tape.label))) {
+        this.#unanswered.delete(barcode);
+        monitor.clear(subject);
+        return tape!;
+      }
+      await (isStanding ? open?.close() : open?.eject().finally(() => open.close()));
+      if (isStanding) throw new TapeError(request);
+      if (found !== undefined) monitor.log(`ejected a cartridge (${found}) from ${drive.path}`);
+      // Each request is logged, whatever stood before.
+      if (waited === 0) monitor.alerts.delete(subject);
+      monitor.raise(subject, `target ${name}: ${request}`);
+      await clock.sleep(OPERATOR_POLL_MS);
+    }
+    this.#unanswered.set(barcode, clock.now());
+    throw new TapeError(request);
+  }
+}

@@ -1,0 +1,103 @@
+/**
+ * Files on a cartridge that collect the manifests of its own packs. Checkpoints leave those manifests
+ * out, so that no cartridge has to carry all of the archive's.
+ *
+ * Invariant: such a file only saves seeking, since each pack ends in its manifest too.
+ */
+
+import { DamageError } from "../../../base/errors.ts";
+import { manifestKey, packOfKey, packPrefix, parseManifest } from "../../pack/manifest.ts";
+import type { TapeEnv } from "./hardware.ts";
+import type { Head } from "./layout.ts";
+import { member, memberSink, OBJECTS } from "./members.ts";
+import type { Cartridge, Records } from "./records.ts";
+import type { Body, Tape } from "./tape.ts";
+
+/** A rebuild seeks to each such file, so one is written only for at least so many packs. */
+export const LEAST_COLLECTED = 64;
+
+const PLAIN_START = "{".charCodeAt(0);
+
+/** A condition on a row of `held`: it is a manifest, and is collected wherever its pack is. */
+export const IS_COLLECTED = `(held.key GLOB 'manifests/*' AND 1 IS (
+  SELECT min(file < ifnull(value ->> '$.manifests[#-1]', 0))
+  FROM packs JOIN cartridges USING (barcode)
+  WHERE packs.key > 'packs/' || substr(held.key, 11, 20)
+    AND packs.key < 'packs/' || substr(held.key, 11, 20) || '~'))`;
+
+/** Returns the ids of the cartridge's packs between two files. */
+function packsBetween(records: Records, barcode: string, after: number, before: number): string[] {
+  const sql = "SELECT key FROM packs WHERE barcode = ? AND file > ? AND file < ? ORDER BY file";
+  return records.all<{ key: string }>(sql, barcode, after, before)
+    .flatMap(({ key }) => packOfKey(key) ?? []);
+}
+
+/** Returns what makes the body of the cartridge's next file of manifests, if one is due. */
+export function manifestsDue(records: Records, { barcode, manifests, files }: Cartridge) {
+  const packs = packsBetween(records, barcode, manifests?.at(-1) ?? 0, files);
+  if (packs.length < LEAST_COLLECTED) return null;
+  return function* (head: Head): Body {
+    for (const key of packs.map(manifestKey)) {
+      const bytes = records.held(key);
+      if (bytes !== null) yield* member(OBJECTS + key, bytes, head);
+    }
+  };
+}
+
+/**
+ * Call it before a pack gets a place. If it has had one, checkpoints may have left its manifest out, so
+ * the manifest counts as new and goes into the next.
+ */
+export function renewManifest(records: Records, packKey: string): void {
+  const pack = packOfKey(packKey);
+  if (pack === null || records.keys(packPrefix(pack), "").length === 0) return;
+  records.run(
+    "REPLACE INTO held SELECT NULL, key, bytes FROM held WHERE key = ?",
+    manifestKey(pack),
+  );
+}
+
+/** Reads those files of the cartridge that have manifests which the records lack. */
+export async function readManifests(env: TapeEnv, records: Records, tape: Tape): Promise<void> {
+  const { barcode } = tape.label as Head, files = records.cartridge(barcode)?.manifests ?? [];
+  for (const [i, file] of files.entries()) {
+    const lacking = new Map(
+      packsBetween(records, barcode, files[i - 1] ?? 0, file)
+        .filter((pack) => records.sizeOf(manifestKey(pack)) === null)
+        .map((pack) => [OBJECTS + manifestKey(pack), pack]),
+    );
+    // Checkpoints arrive under their serials, which are positive.
+    const slot = -1 - env.random.u32();
+    const keep = (name: string, bytes: Uint8Array) => {
+      const pack = lacking.get(name);
+      if (pack === undefined) return;
+      // An encrypted or compressed one cannot be checked here, and waits for the file's checksum.
+      if (bytes[0] !== PLAIN_START) {
+        return records.runLazily(
+          "REPLACE INTO arriving VALUES (?, ?, ?)",
+          slot,
+          manifestKey(pack),
+          bytes,
+        );
+      }
+      parseManifest(bytes, pack);
+      records.runLazily("INSERT OR IGNORE INTO held VALUES (NULL, ?, ?)", manifestKey(pack), bytes);
+    };
+    if (lacking.size === 0) continue;
+    try {
+      if (typeof await tape.scan(file, () => memberSink(keep)) === "string") {
+        throw new DamageError("the file has a wrong checksum");
+      }
+      records.runLazily(
+        "INSERT OR IGNORE INTO held SELECT NULL, name, bytes FROM arriving WHERE serial = ?",
+        slot,
+      );
+    } catch (e) {
+      if (!(e instanceof DamageError)) throw e;
+      const what = `the manifests in file ${file} of ${barcode} will be read from their packs`;
+      env.monitor.log(`warning: target ${env.name}: ${what}: ${e.message}`);
+    } finally {
+      records.runLazily("DELETE FROM arriving WHERE serial = ?", slot);
+    }
+  }
+}

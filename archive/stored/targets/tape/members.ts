@@ -1,0 +1,54 @@
+/** The tar members in checkpoints and files of manifests. Their names count from `FOLDER`. */
+
+import { textOfBytes } from "../../../../format/text.ts";
+import { DamageError } from "../../../base/errors.ts";
+import { paddingOf, parseHeader, TAR_BLOCK, TYPE_PAX } from "../../pack/tar.ts";
+import { FOLDER, type Head, memberHeader } from "./layout.ts";
+import type { Sink } from "./tape.ts";
+
+/** Before the key of a held object. */
+export const OBJECTS = "objects/";
+
+export const member = (
+  name: string,
+  bytes: Uint8Array,
+  head: Head,
+): Uint8Array[] => [
+  memberHeader(name, bytes.length, head),
+  bytes,
+  new Uint8Array(paddingOf(bytes.length)),
+];
+
+/** Takes a tar archive of ours apart. It stops at the end, or at damage, which the file's sum tells. */
+export function memberSink(keep: (name: string, bytes: Uint8Array) => void): Sink {
+  const block = new Uint8Array(TAR_BLOCK);
+  let member: { type: string; size: number } | null = null, longPath: string | null = null;
+  let into: Uint8Array | null = block, filled = 0;
+  const advance = (full: Uint8Array): Uint8Array | null => {
+    if (member === null) {
+      try {
+        member = parseHeader(block, 0);
+        return new Uint8Array(member.size + paddingOf(member.size));
+      } catch (e) {
+        if (!(e instanceof DamageError)) throw e;
+        return null;
+      }
+    }
+    const bytes = full.subarray(0, member.size), isPax = member.type === TYPE_PAX;
+    const path = longPath ?? textOfBytes(block.subarray(0, 100)).replace(/\0+$/, "");
+    if (!isPax) keep(path.slice(FOLDER.length), bytes);
+    longPath = isPax ? / path=(.*)/.exec(textOfBytes(bytes))?.[1] ?? null : null;
+    member = null;
+    return block;
+  };
+  return (chunk) => {
+    for (let at = 0; into !== null;) {
+      const part: Uint8Array = chunk.subarray(at, at + into.length - filled);
+      into.set(part, filled);
+      at += part.length;
+      if ((filled += part.length) < into.length) return;
+      into = advance(into);
+      filled = 0;
+    }
+  };
+}

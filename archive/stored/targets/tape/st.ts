@@ -1,0 +1,232 @@
+/**
+ * A drive behind Linux's `st` driver. The driver only opens it, for one process at a time: the drive
+ * gets SCSI commands (SSC-3), and its own answers say what has failed. After a write(2) the driver
+ * would add a file mark when the device is closed, wherever a reset has left the tape, and also for a
+ * process that was killed. Calls run in other threads: one can take minutes. Other users than root get
+ * an `StReader`.
+ *
+ * Invariants:
+ * - Only a tape device that does not rewind on closing is opened, and closing it writes nothing.
+ * - The drive is reserved for this host while it is open, if it can be.
+ */
+
+import { EBUSY, EIO, ENOSPC, EPERM, EROFS, strerror } from "../../../../format/errno.ts";
+import { callInThread } from "../../../../fs/sys/call_threads.ts";
+import { O_RDONLY, O_RDWR } from "../../../../fs/sys/libc.ts";
+import { callHere, type SystemCalls } from "../../../../fs/sys/system_calls.ts";
+import { deviceNumbers, identityOf, openDevice } from "./device.ts";
+import {
+  DeviceError,
+  type Drive,
+  EndOfData,
+  type Identity,
+  type OpenDrive,
+  TapeError,
+} from "./hardware.ts";
+import { ask, readAlerts, type ScsiDevice, send } from "./scsi.ts";
+import { failureOf, isGood, KEY, type Sense } from "./sense.ts";
+import { MT, operate, StReader } from "./st_reader.ts";
+
+const TAPE_MAJOR = 9, NO_REWIND = 0x80, MODE_BITS = 0x60;
+
+const OP = {
+  ...{ TEST_UNIT_READY: 0x00, REWIND: 0x01, READ: 0x08, WRITE: 0x0a, WRITE_FILEMARKS: 0x10 },
+  ...{ SPACE: 0x11, RESERVE: 0x16, RELEASE: 0x17, MODE_SENSE: 0x1a, LOAD_UNLOAD: 0x1b },
+};
+const RECORDS = 0, FILE_MARKS = 1, IMMEDIATE = 1;
+const READ_POSITION_LONG = [0x34, 6, 0, 0, 0, 0, 0, 0, 0, 0], POSITION_BYTES = 32;
+const AT_BEGINNING = 0x80, MARKS_UNKNOWN = 0x08;
+const MODE_BYTES = 12, WRITE_PROTECTED = 0x80;
+/** A drive reports a reset, a load and a change of its settings one by one. */
+const MOST_ATTENTIONS = 10;
+/** Of a drive that is not ready: the reasons that pass without anybody's help. */
+const BECOMING_READY = [0x0400, 0x0401, 0x0404, 0x0407, 0x3e00];
+
+const commandOf = (
+  op: number,
+  flags = 0,
+  count = 0,
+): number[] => [op, flags, count >> 16 & 0xff, count >> 8 & 0xff, count & 0xff, 0];
+
+const isEndOfData = ({ key, code }: Sense): boolean =>
+  key === KEY.BLANK_CHECK || (key === KEY.NO_SENSE && code === 0x0005);
+
+function nullUnlessRoot(e: unknown): null {
+  if (!(e instanceof TapeError && e.errno === EPERM)) throw e;
+  return null;
+}
+
+/** A command ends without waiting for its idle drives to close, and no thread answers after that. */
+const reserved = new Set<OpenSt>();
+globalThis.addEventListener("unload", () => {
+  for (const { path, fd } of reserved) void release({ path, fd, call: callHere });
+});
+
+/** If that fails, a reset has ended the reservation, or this host's next use of the drive will. */
+async function release(drive: ScsiDevice): Promise<void> {
+  await send(drive, "be released", commandOf(OP.RELEASE)).catch((e: unknown) => {
+    if (!(e instanceof TapeError)) throw e;
+  });
+}
+
+export class StDrive implements Drive {
+  constructor(readonly path: string, private readonly call: SystemCalls = callInThread) {}
+
+  lockName(): string {
+    const [major, minor] = deviceNumbers(this.path);
+    if (major === TAPE_MAJOR && (minor & NO_REWIND) !== 0) return `st-${minor & ~MODE_BITS}`;
+    const what = major === TAPE_MAJOR ? "rewinds when it is closed" : "is not a tape drive";
+    const examples = "/dev/nst0 or /dev/tape/by-id/scsi-…-nst";
+    throw new TapeError(`${this.path} ${what}: name a device such as ${examples}`);
+  }
+
+  identity(): Identity {
+    return identityOf(this.path);
+  }
+
+  async isLoading(): Promise<boolean> {
+    const drive = await this.#open();
+    const readiness = await drive.readiness().catch(nullUnlessRoot).finally(() => drive.close());
+    // The driver does not tell other users why a drive is not ready, and their cartridges are not new.
+    return readiness !== null && readiness !== "empty";
+  }
+
+  async open(): Promise<OpenDrive | null> {
+    const drive = await this.#open();
+    let isReady: boolean | null = false;
+    try {
+      isReady = await drive.begin().catch(nullUnlessRoot);
+      if (isReady !== null) return isReady ? drive : null;
+      const reader = new StReader(drive, () => drive.close());
+      isReady = await reader.begin();
+      return isReady ? reader : null;
+    } finally {
+      if (!isReady) await drive.close();
+    }
+  }
+
+  async #open(): Promise<OpenSt> {
+    const { path, call } = this;
+    try {
+      this.lockName();
+    } catch (e) {
+      throw e instanceof TapeError ? new DeviceError("drive", e.message) : e;
+    }
+    let fd = await openDevice(call, path, O_RDWR);
+    if (fd === -EROFS) fd = await openDevice(call, path, O_RDONLY);
+    if (fd >= 0) return new OpenSt(path, fd, call);
+    if (fd === -EBUSY) {
+      throw new DeviceError("drive", `${path} is in use by another program`, EBUSY);
+    }
+    if (fd !== -EIO) throw new DeviceError("drive", `cannot open ${path}: ${strerror(-fd)}`);
+    // The driver has asked the drive whether it is ready, and keeps the answer to itself.
+    const causes = "it or its cartridge has failed, or another host has reserved it";
+    throw new DeviceError("medium", `cannot open ${path}: ${causes}`);
+  }
+}
+
+class OpenSt implements OpenDrive {
+  isProtected = false;
+  isReserved = false;
+  /** The drive has said that the tape is about to end. What is left is for file marks. */
+  #isPastWarning = false;
+
+  constructor(readonly path: string, public fd: number, readonly call: SystemCalls) {}
+
+  async readiness(): Promise<"ready" | "loading" | "empty"> {
+    const verb = "get ready", test = () => send(this, verb, commandOf(OP.TEST_UNIT_READY));
+    for (let tries = 1;; tries++) {
+      const sense = await test().catch(async (e: unknown) => {
+        if (!(e instanceof DeviceError && e.scope === "moment")) throw e;
+        // A driver that has noticed a reset passes nothing on until it is asked to rewind. An empty
+        // drive fails to, but the driver forgets the reset all the same.
+        await operate(this, MT.REW, 1);
+        return await test();
+      });
+      if (isGood(sense)) return "ready";
+      if (sense.key === KEY.NOT_READY) {
+        return BECOMING_READY.includes(sense.code) ? "loading" : "empty";
+      }
+      if (sense.key !== KEY.UNIT_ATTENTION || tries === MOST_ATTENTIONS) {
+        throw failureOf(this.path, verb, sense);
+      }
+    }
+  }
+
+  /** False without a cartridge. */
+  async begin(): Promise<boolean> {
+    if (await this.readiness() !== "ready") return false;
+    // Unlike a persistent reservation, this one does not outlast the host.
+    this.isReserved = await ask(this, "be reserved", commandOf(OP.RESERVE)) !== null;
+    if (this.isReserved && this.call === callInThread) reserved.add(this);
+    const modeSense = commandOf(OP.MODE_SENSE, 0, MODE_BYTES);
+    const mode = await ask(this, "report its mode", modeSense, MODE_BYTES);
+    this.isProtected = mode !== null && (mode[2] & WRITE_PROTECTED) !== 0;
+    return true;
+  }
+
+  rewind = () => this.#move("rewind", commandOf(OP.REWIND));
+  eject = () => this.#move("eject", commandOf(OP.LOAD_UNLOAD));
+  spaceFiles = (count: number) => this.#move("find a file", commandOf(OP.SPACE, FILE_MARKS, count));
+  spaceRecords = (count: number) => this.#move("seek", commandOf(OP.SPACE, RECORDS, count));
+
+  async #move(verb: string, command: number[]): Promise<void> {
+    this.#isPastWarning = false;
+    const sense = await send(this, verb, command, { isSlow: true });
+    if (isEndOfData(sense)) throw new EndOfData(`${this.path} cannot ${verb}: the data ends`);
+    // It has stopped early, at a file mark or at the beginning of the tape.
+    const isShort = sense.isAtMark || (sense.isAtEnd && sense.residue !== 0);
+    if (!isGood(sense) || isShort) throw failureOf(this.path, verb, sense);
+  }
+
+  async fileNumber(): Promise<number | null> {
+    const data = await ask(this, "report its position", READ_POSITION_LONG, POSITION_BYTES);
+    if (data === null || (data[0] & MARKS_UNKNOWN) !== 0) return null;
+    const view = new DataView(data.buffer), isAtBeginning = (data[0] & AT_BEGINNING) !== 0;
+    // Emulators answer with zeros wherever the tape is.
+    return view.getBigUint64(8) === 0n && !isAtBeginning ? null : Number(view.getBigUint64(16));
+  }
+
+  async read(into: Uint8Array): Promise<number | "mark" | "end"> {
+    const sense = await send(this, "read", commandOf(OP.READ, 0, into.length), { into });
+    if (isEndOfData(sense)) return "end";
+    if (!isGood(sense)) throw failureOf(this.path, "read", sense);
+    if (sense.isAtMark) return "mark";
+    if (!sense.hasOtherLength) return into.length;
+    return sense.residue > 0 ? into.length - sense.residue : Infinity;
+  }
+
+  async write(record: Uint8Array): Promise<void> {
+    if (this.#isPastWarning) throw this.#full();
+    await this.#write(commandOf(OP.WRITE, 0, record.length), record);
+  }
+
+  writeMark = () => this.#write(commandOf(OP.WRITE_FILEMARKS, IMMEDIATE, 1));
+  /** Writing no marks, and waiting for them, is how SCSI empties the drive's buffer. */
+  flush = () => this.#write(commandOf(OP.WRITE_FILEMARKS));
+  alerts = () => readAlerts(this);
+
+  /** Only these two answers mean that the tape is full, whatever other errors say of its end. */
+  async #write(command: number[], from?: Uint8Array): Promise<void> {
+    const sense = await send(this, "write", command, from && { from });
+    if (sense.key === KEY.VOLUME_OVERFLOW) throw this.#full();
+    if (!isGood(sense)) throw failureOf(this.path, "write", sense);
+    this.#isPastWarning ||= sense.isAtEnd;
+  }
+
+  #full(): TapeError {
+    return new TapeError(`${this.path} cannot write: ${strerror(ENOSPC)}`, ENOSPC);
+  }
+
+  async close(): Promise<void> {
+    const { fd } = this;
+    if (fd < 0) return;
+    try {
+      if (this.isReserved) await release(this);
+    } finally {
+      reserved.delete(this);
+      this.fd = -1;
+      await this.call("close", [fd]);
+    }
+  }
+}

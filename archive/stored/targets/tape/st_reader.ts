@@ -1,0 +1,74 @@
+/**
+ * A drive for a user who may open its device, but is not root. Linux lets only root send SCSI commands
+ * through `st`, so this reads with the driver's own calls, in variable block mode.
+ *
+ * Invariants:
+ * - It never writes, so closing the device adds no file mark.
+ * - It never reports the end of the data, which the driver does not tell from a medium error. So no
+ *   cartridge counts as blank or short on its word.
+ */
+
+import { EIO, ENOMEM, EPERM, strerror } from "../../../../format/errno.ts";
+import { DeviceError, type OpenDrive, TapeError } from "./hardware.ts";
+import type { ScsiDevice } from "./scsi.ts";
+
+/** From sys/mtio.h, on 64-bit machines. */
+const MTIOCTOP = 0x40086d01, MTIOCGET = 0x80306d02;
+const MTGET = { gstat: 24, size: 48 }, GMT_ONLINE = 0x01000000;
+export const MT = { FSF: 1, BSF: 2, FSR: 3, BSR: 4, REW: 6, OFFL: 7, SETBLK: 20 };
+
+/** Returns 0 or a negated errno. */
+export const operate = ({ fd, call }: ScsiDevice, operation: number, count: number) =>
+  call("ioctl", [fd, MTIOCTOP, new Uint8Array(Int32Array.of(operation, count).buffer)]);
+
+const onlyRootWrites = (path: string): TapeError =>
+  new TapeError(`${path} cannot write: only root may`, EPERM);
+
+export class StReader implements OpenDrive {
+  readonly isReserved = false;
+
+  /** `close` closes the device. */
+  constructor(private readonly device: ScsiDevice, readonly close: () => Promise<void>) {}
+
+  /** Only a writer asks, and is stopped here: it would take the end of the data for damage. */
+  get isProtected(): never {
+    throw onlyRootWrites(this.device.path);
+  }
+
+  /** False without a cartridge. */
+  async begin(): Promise<boolean> {
+    const { fd, call } = this.device, status = new Uint8Array(MTGET.size);
+    this.#checked("get ready", await call("ioctl", [fd, MTIOCGET, status]));
+    if ((new DataView(status.buffer).getUint32(MTGET.gstat, true) & GMT_ONLINE) === 0) return false;
+    // After a reset the driver refuses all else.
+    await this.rewind();
+    await this.#operate("set the block size", MT.SETBLK, 0);
+    return true;
+  }
+
+  rewind = () => this.#operate("rewind", MT.REW, 1);
+  eject = () => this.#operate("eject", MT.OFFL, 1);
+  spaceFiles = (n: number) => this.#operate("find a file", n < 0 ? MT.BSF : MT.FSF, Math.abs(n));
+  spaceRecords = (n: number) => this.#operate("seek", n < 0 ? MT.BSR : MT.FSR, Math.abs(n));
+  fileNumber = () => Promise.resolve(null);
+  alerts = () => Promise.resolve(null);
+
+  async read(into: Uint8Array): Promise<number | "mark"> {
+    const { fd, call } = this.device, result = await call("read", [fd, into, into.length]);
+    return result === -ENOMEM ? Infinity : this.#checked("read", result) || "mark";
+  }
+
+  write = (): Promise<never> => Promise.reject(onlyRootWrites(this.device.path));
+  writeMark = this.write;
+  flush = this.write;
+
+  async #operate(verb: string, operation: number, count: number): Promise<void> {
+    this.#checked(verb, await operate(this.device, operation, count));
+  }
+
+  #checked(verb: string, result: number): number {
+    if (result >= 0) return result;
+    const message = `${this.device.path} cannot ${verb}: ${strerror(-result)}`;
+    throw new DeviceError(result === -EIO ? "medium" : "drive", message);
+  }
+}

@@ -1,0 +1,367 @@
+/**
+ * A set of cartridges as a target. A pack goes to tape at once. All other objects (labels, catalog,
+ * manifests) are held in the records, which answer for them, and reach tape in checkpoints.
+ *
+ * Invariants:
+ * - Only the bytes of a pack need a drive.
+ * - A pack is `missing` only if no cartridge can have it.
+ */
+
+import { DamageError, TargetError } from "../../../base/errors.ts";
+import { manifestKey, packOfKey, packPrefix } from "../../pack/manifest.ts";
+import { checkedKey } from "../../../base/keys.ts";
+import type {
+  CheckObject,
+  ReadOptions,
+  RemovableTarget,
+  Source,
+  StoreBatch,
+} from "../../../base/target.ts";
+import { TapeBatch } from "./batch.ts";
+import { drain } from "./drain.ts";
+import type { Want } from "./drives.ts";
+import { ageOf, command, type TapeEnv, TapeError } from "./hardware.ts";
+import type { Tapes } from "../../../base/media.ts";
+import { isPackKey, PAGE_ROWS, type Place } from "./records.ts";
+import { SecondDrive } from "./second_drive.ts";
+import { cartridgePart } from "./set_aside.ts";
+import { Shelf } from "./shelf.ts";
+import { type Tape, TapeDamage } from "./tape.ts";
+import { Writer } from "./writer.ts";
+
+const CHUNK_BYTES = 4 << 20;
+/** While a cartridge is being written anyway, a checkpoint costs no load. */
+const CHEAP_SAVE_MS = 3600_000;
+const SAVE_PAUSE_MS = 300_000;
+
+export class TapeTarget implements RemovableTarget, Tapes {
+  readonly name: string;
+  readonly isCold = false;
+  readonly readCost = "cartridge";
+  readonly media: Tapes = this;
+  readonly shelf: Shelf;
+  readonly writer: Writer;
+  readonly #secondDrive: SecondDrive;
+  /** Packs that were stored and not yet read back. */
+  readonly #unchecked = new Set<string>();
+  /** The losses that `reportLosses` has told of. */
+  readonly #reported = new Set<string>();
+  #saveFailedAt: number | null = null;
+
+  constructor(private readonly env: TapeEnv) {
+    this.name = env.name;
+    this.shelf = new Shelf(env);
+    this.writer = new Writer(this.shelf);
+    this.#secondDrive = new SecondDrive(this.shelf);
+  }
+
+  get drives(): number {
+    try {
+      return Math.max(1, this.shelf.aside.drivesToUse().length);
+    } catch (e) {
+      // Reading says what is wrong with the records.
+      if (!(e instanceof TapeError)) throw e;
+      return 1;
+    }
+  }
+
+  #translated(e: unknown): unknown {
+    return e instanceof TapeError ? new TargetError(this.name, "unavailable", e.message) : e;
+  }
+
+  /** Failures of drives, changer and records become the target's. */
+  async attempt<T>(work: () => T | Promise<T>): Promise<T> {
+    try {
+      return await work();
+    } catch (e) {
+      throw this.#translated(e);
+    }
+  }
+
+  /** Labelling a cartridge has proved that it is written and read. */
+  prepare(): Promise<void> {
+    return this.attempt(async () => {
+      const { aside } = this.shelf, { drives } = this.env.host;
+      this.shelf.requireRecords();
+      let left = aside.drivesInService().length;
+      for (const drive of aside.drivesInService().map((nr) => drives[nr])) {
+        try {
+          drive.lockName();
+        } catch (e) {
+          if (!(e instanceof TapeError) || --left === 0) throw e;
+          aside.add(drive.path, { work: "load", reason: e.message });
+        }
+      }
+      await this.writer.choose();
+    });
+  }
+
+  store(key: string, source: Source): Promise<void> {
+    return this.attempt(async () => {
+      if (!isPackKey(checkedKey(this.name, key))) return await this.#hold(key, source);
+      await this.writer.alone(() => this.writer.storePack(key, source));
+      this.#unchecked.add(key);
+    });
+  }
+
+  beginBatch(): StoreBatch {
+    // In the turn of the writing, so that the cartridge keeps its drive.
+    const readBack = (key: string, check: CheckObject) =>
+      this.readChecked(
+        key,
+        () => check(this.#readPack(key, 0, Infinity, true, { purpose: "write" })),
+      );
+    return new TapeBatch(this.shelf, this.writer, readBack);
+  }
+
+  async #hold(key: string, source: Source): Promise<void> {
+    const records = this.shelf.requireRecords(), bytes = new Uint8Array(source.size);
+    const isLabel = key.startsWith("labels/");
+    // Its checkpoint would supersede those that have not been read.
+    if (isLabel) this.#requireAllRead("a newer catalog");
+    for (let at = 0; at < bytes.length; at += CHUNK_BYTES) {
+      await source.read(bytes.subarray(at, at + CHUNK_BYTES), at);
+    }
+    records.change(() => {
+      if (records.sizeOf(key) !== null) throw new TargetError(this.name, "exists", `${key} exists`);
+      records.run("INSERT INTO held VALUES (NULL, ?, ?)", key, bytes);
+    });
+    // Records that are rebuilt without the newest label would belong to a former volume.
+    if (isLabel) await this.#saving(() => this.#isSaveDue(true));
+  }
+
+  sizeOf(key: string): Promise<number> {
+    return this.attempt(() =>
+      this.shelf.requireRecords().sizeOf(checkedKey(this.name, key)) ?? this.#missing(key)
+    );
+  }
+
+  #missing(key: string): never {
+    if (isPackKey(key)) this.#requireAllRead(key);
+    throw new TargetError(this.name, "missing", `${key} is missing`);
+  }
+
+  #requireAllRead(what: string): void {
+    const [barcode] = this.shelf.unread();
+    if (barcode === undefined) return;
+    const advice = `run ${command(`rebuild ${barcode}`)}, or \`forget\` if it is lost`;
+    throw new TapeError(`${what} may be on cartridge ${barcode}, which was not read: ${advice}`);
+  }
+
+  #place(key: string): Place {
+    return this.shelf.requireRecords().placeOf(key) ?? this.#missing(key);
+  }
+
+  async *read(key: string, { range, uncached = false }: ReadOptions = {}) {
+    const { offset, length } = range ?? { offset: 0, length: Infinity };
+    try {
+      if (isPackKey(checkedKey(this.name, key))) {
+        const continues = uncached && this.#unchecked.delete(key);
+        const want = { purpose: continues ? "write" : "read", continues } as const;
+        return yield* this.#readPack(key, offset, length, uncached, want);
+      }
+      const all = this.shelf.requireRecords().held(key) ?? this.#missing(key);
+      const bytes = all.subarray(offset, offset + length);
+      for (let at = 0; at < bytes.length; at += CHUNK_BYTES) {
+        yield bytes.subarray(at, at + CHUNK_BYTES);
+      }
+    } catch (e) {
+      throw this.#translated(e);
+    }
+  }
+
+  async *#readPack(
+    key: string,
+    offset: number,
+    most: number,
+    uncached: boolean,
+    want: Omit<Want, "barcode">,
+  ) {
+    const secondDrive = this.#secondDrive;
+    for (let place = this.#place(key), at = offset;; place = this.#place(key)) {
+      const end = Math.min(offset + most, place.size);
+      if (at >= end) return;
+      // A drain may move it while we wait.
+      const hasMoved = () => this.#place(key).serial !== place.serial;
+      const read = async function* (tape: Tape, drive: number) {
+        if (hasMoved()) return;
+        for await (const chunk of tape.read(place, at, end - at, uncached)) {
+          secondDrive.noteRead(key, drive);
+          at += chunk.length;
+          yield chunk;
+        }
+      };
+      const avoided = secondDrive.avoidedFor(key);
+      try {
+        yield* this.shelf.stream({ barcode: place.barcode, avoided, ...want }, read);
+      } catch (e) {
+        if (e instanceof TapeDamage) secondDrive.noteUnreadable(key);
+        throw e;
+      }
+      if (at >= end) return;
+    }
+  }
+
+  /** Nothing here is ever cold. */
+  thaw(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  async *list(prefix: string, after = ""): AsyncIterable<string> {
+    for (;;) {
+      const keys = await this.attempt(() => this.shelf.requireRecords().keys(prefix, after));
+      yield* keys;
+      if (keys.length < PAGE_ROWS) return;
+      after = keys.at(-1)!;
+    }
+  }
+
+  remove(key: string): Promise<void> {
+    const { records } = this.shelf;
+    const forget = () => {
+      const pack = packOfKey(key), table = isPackKey(key) ? "packs" : "held";
+      records.run(`DELETE FROM ${table} WHERE key = ?`, key);
+      if (pack === null || records.keys(packPrefix(pack), "").length > 0) return;
+      records.run("DELETE FROM held WHERE key = ?", manifestKey(pack));
+    };
+    return this.attempt(async () => {
+      if (this.shelf.requireRecords().sizeOf(checkedKey(this.name, key)) === null) return;
+      using _lock = isPackKey(key) ? null : await this.writer.lockHeld();
+      records.change(forget);
+    });
+  }
+
+  // ---- media ----
+
+  /** A held object counts as being on the cartridge that has the newest checkpoint, or will get it. */
+  mediumOf(key: string): Promise<string> {
+    return this.attempt(async () => {
+      if (isPackKey(key)) return this.#place(key).barcode;
+      await this.sizeOf(key);
+      const { records } = this.shelf, id = records.get("saved")?.cartridge ?? null;
+      return (records.cartridges("value ->> 'id' = ?", id).at(0) ?? await this.writer.choose())
+        .barcode;
+    });
+  }
+
+  drain(barcode: string, { dryRun }: { dryRun: boolean }) {
+    return this.attempt(async () => {
+      const amount = this.shelf.records.amountOn(this.shelf.known(barcode).barcode);
+      if (!dryRun) await drain(this.shelf, this.writer, barcode);
+      return amount;
+    });
+  }
+
+  placeOf(key: string): Place | null {
+    try {
+      return this.shelf.requireRecords().placeOf(key);
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      return null;
+    }
+  }
+
+  unread(): Promise<string[]> {
+    return this.attempt(() => this.shelf.unread());
+  }
+
+  isAtHand(barcode: string): Promise<boolean> {
+    const { shelf: { aside, drives, loader }, env: { host } } = this;
+    return this.attempt(async () => {
+      if (aside.disabled().includes(cartridgePart(barcode))) return false;
+      return host.changer === null ? drives.has(barcode) : (await loader.presence())(barcode);
+    });
+  }
+
+  requireIntact(key: string): Promise<void> {
+    return this.attempt(() => {
+      const { barcode, file } = this.#place(key);
+      const { lostFrom, mistakenAt, trouble } = this.shelf.known(barcode);
+      if (file >= (lostFrom ?? Infinity)) {
+        // Without a trouble, an older version may have seen the right tape since.
+        const advice = `it was found without this pack: check it with ${
+          command(`import ${barcode}`)
+        }`;
+        throw trouble
+          ? new DamageError(`cartridge ${barcode}: ${trouble}`)
+          : new TapeError(`cartridge ${barcode}: ${advice}`);
+      }
+      if (mistakenAt) throw new TapeError(`cartridge ${barcode}: ${trouble}`);
+    });
+  }
+
+  readChecked<T>(key: string, read: () => Promise<T>): Promise<T> {
+    const place = this.placeOf(key);
+    return place === null ? read() : this.attempt(() => this.#secondDrive.read(place, read));
+  }
+
+  reportLosses(tell: (key: string, damage: DamageError) => Promise<void>): Promise<void> {
+    const { records } = this.shelf, reported = this.#reported;
+    return this.attempt(async () => {
+      if (!records.exist() || records.get("isPartial")) return;
+      const before = new Set(reported);
+      for (const { barcode, id, lostFrom = null } of records.troubled()) {
+        const loss = `${id} ${lostFrom}`;
+        if (lostFrom === null || before.delete(loss)) continue;
+        const damage = new DamageError(`cartridge ${barcode} has lost it`);
+        for (const { key, file } of records.packsOn(barcode)) {
+          if (file >= lostFrom) await tell(key, damage);
+        }
+        reported.add(loss);
+      }
+      for (const over of before) reported.delete(over);
+    });
+  }
+
+  async load(barcode: string): Promise<void> {
+    try {
+      await this.shelf.use({ barcode, purpose: "recall" }, () => Promise.resolve());
+    } catch (e) {
+      if (!(e instanceof TapeError || e instanceof DamageError)) throw e;
+    }
+  }
+
+  state(): ReturnType<Tapes["state"]> {
+    return this.shelf.drives.state();
+  }
+
+  tend(now: boolean): Promise<void> {
+    const { shelf, env: { clock } } = this, failedAt = this.#saveFailedAt;
+    if (!now && failedAt !== null && ageOf(clock, failedAt) < SAVE_PAUSE_MS) {
+      return Promise.resolve();
+    }
+    return this.#saving(() => {
+      shelf.records.storeNotes();
+      shelf.showTroubles();
+      return this.#isSaveDue(now);
+    });
+  }
+
+  /** Writes a checkpoint if `isDue`. What fails is an alert. */
+  async #saving(isDue: () => boolean): Promise<void> {
+    const { shelf, writer, env: { clock, monitor }, name } = this, subject = `saving on ${name}`;
+    try {
+      // Without records every use of the target says so.
+      if (!shelf.records.exist() || shelf.records.get("isPartial")) return;
+      if (isDue()) await writer.alone(() => writer.save());
+      this.#saveFailedAt = null;
+      monitor.clear(subject);
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      this.#saveFailedAt = clock.now();
+      monitor.raise(subject, `the catalog is not on tape yet: target ${name}: ${e.message}`);
+    }
+  }
+
+  #isSaveDue(now: boolean): boolean {
+    const { records, drives } = this.shelf, since = records.get("unsavedSince");
+    if (since === null) return this.writer.isSavedLongAgo();
+    const age = ageOf(this.env.clock, since);
+    return now || age >= this.env.saveEveryMs ||
+      (age >= CHEAP_SAVE_MS && drives.writing().length > 0);
+  }
+
+  [Symbol.dispose](): void {
+    this.shelf[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,353 @@
+/**
+ * Appends packs and checkpoints to cartridges, and closes those that are full or fail.
+ *
+ * Invariants:
+ * - A file enters the records after the flush that covers it, or after it was read whole. So whatever
+ *   takes a cartridge away before a flush loses nothing: its next writer finds the files.
+ * - A cartridge is recorded as full only when all its whole files are in the records.
+ * - A drive that cannot write closes one cartridge, not all.
+ */
+
+import { TargetError } from "../../../base/errors.ts";
+import { DAY_MS } from "../../../base/policy/units.ts";
+import type { Source } from "../../../base/target.ts";
+import { checkpointBody } from "./checkpoint.ts";
+import type { Lease, Want } from "./drives.ts";
+import { ageOf, command, DeviceError, TapeError, UnfitCartridge, waitForLock } from "./hardware.ts";
+import type { Contents, Head } from "./layout.ts";
+import { manifestsDue } from "./manifests.ts";
+import type { Cartridge, Fault, Place } from "./records.ts";
+import { cartridgePart } from "./set_aside.ts";
+import type { Shelf } from "./shelf.ts";
+import { type Body, isFull, TapeDamage } from "./tape.ts";
+import { reasonAbout } from "./tries.ts";
+
+const CHUNK_BYTES = 4 << 20;
+/** No checkpoint is read again, so none is relied on for longer. */
+const REWRITE_MS = 90 * DAY_MS;
+/** A flush stops the drive for a second or two. After a crash, all that came since is read again. */
+const FLUSH_MS = 120_000;
+/** After so long without data a drive has stopped, and a flush costs nothing. */
+const STOPPED_MS = 10_000;
+
+export class NoCartridge extends TapeError {}
+
+interface Job {
+  readonly contents: Contents;
+  /** Called at the end of each cartridge that is tried, when the records know all that it has. */
+  bodyOf(head: Head): Body;
+  /** How far the file has got when the job ends. */
+  readonly until: "buffered" | "flushed" | "read back";
+  /** See `Want`. */
+  readonly isOptional?: boolean;
+  /** Asked there first: a try that seemed to fail has left the whole file. */
+  isDone?(): boolean;
+  /** Asked when the file is written: nobody wants it any more. */
+  isObsolete?(): boolean;
+  /** Within the transaction that records the file. */
+  record?(head: Head): void;
+}
+
+const sizeOf = (contents: Contents): number => contents.kind === "pack" ? contents.size : 0;
+
+/** One chunk is read while the other is written, so that the drive need not stop. */
+async function* chunksOf(source: Source): AsyncIterable<Uint8Array> {
+  const pair = [0, 1].map(() => new Uint8Array(Math.min(CHUNK_BYTES, source.size)));
+  const read = (at: number) => {
+    const chunk = pair.reverse()[0].subarray(0, source.size - at);
+    const done = source.read(chunk, at).then(() => chunk);
+    done.catch(() => {}); // It is awaited next, unless the drive fails first.
+    return done;
+  };
+  let next = source.size > 0 ? read(0) : null;
+  try {
+    for (let at = CHUNK_BYTES; next !== null; at += CHUNK_BYTES) {
+      const chunk = await next;
+      next = at < source.size ? read(at) : null;
+      yield chunk;
+    }
+  } finally {
+    await next?.catch(() => {});
+  }
+}
+
+export class Writer {
+  #last: Promise<unknown> = Promise.resolve();
+  /** By kind: the size of what did not fit on an empty cartridge. Each try would use up another. */
+  readonly #tooLarge = new Map<Contents["kind"], number>();
+
+  constructor(private readonly shelf: Shelf) {}
+
+  /** Runs `work` while nobody else writes to the set, except for batches: they only add new packs. */
+  alone<T>(work: () => T | Promise<T>): Promise<T> {
+    const done = this.#last.then(async () => {
+      const set = this.shelf.requireRecords().get("set");
+      using _lock = await waitForLock(this.shelf.env, `set-${set}`);
+      return await work();
+    });
+    this.#last = done.catch(() => {});
+    return done;
+  }
+
+  #packJob(key: string, source: Source): Omit<Job, "until"> {
+    const { records, env: { name } } = this.shelf;
+    const requireNew = () => {
+      if (records.placeOf(key) !== null) throw new TargetError(name, "exists", `${key} exists`);
+    };
+    requireNew();
+    const serials: number[] = [];
+    return {
+      contents: { kind: "pack", key, size: source.size },
+      isDone: () => serials.includes(records.placeOf(key)?.serial ?? -1),
+      bodyOf({ serial }) {
+        requireNew();
+        serials.push(serial);
+        return chunksOf(source);
+      },
+    };
+  }
+
+  async storePack(key: string, source: Source): Promise<void> {
+    await this.#write({ ...this.#packJob(key, source), until: "flushed" });
+  }
+
+  /** The pack is stored only after `settle`. False: the cartridge takes no more. */
+  async appendPack(barcode: string, key: string, source: Source, want: { isOptional: boolean }) {
+    return await this.#tryOn(barcode, {
+      ...this.#packJob(key, source),
+      until: "buffered",
+      ...want,
+    });
+  }
+
+  /** Afterwards the records have those of the appended packs that have reached the tape whole. */
+  async settle(barcode: string, keys: readonly string[]): Promise<void> {
+    const { shelf } = this, isSettled = () => keys.every((key) => shelf.records.placeOf(key));
+    if (isSettled()) return;
+    await this.#use({ barcode, purpose: "write" }, async (lease) => {
+      await this.#flush(lease);
+      // The packs that are lost will fail, and those that are found whole need not.
+      if (!isSettled()) await shelf.readToEnd(lease.tape);
+    });
+  }
+
+  /** The new place counts once it was read back. */
+  movePack({ key, size }: Place, source: Source): Promise<void> {
+    return this.#write({
+      contents: { kind: "pack", key, size },
+      bodyOf: () => chunksOf(source),
+      until: "read back",
+      isObsolete: () => this.shelf.records.placeOf(key) === null,
+    });
+  }
+
+  /** Held objects are not removed during a checkpoint, which must have all that its points need. */
+  lockHeld(): Promise<Disposable> {
+    return waitForLock(this.shelf.env, `held-${this.shelf.records.get("set")}`);
+  }
+
+  isSavedLongAgo(): boolean {
+    const allAt = this.shelf.records.get("saved")?.allAt;
+    return allAt !== undefined && ageOf(this.shelf.env.clock, allAt) >= REWRITE_MS;
+  }
+
+  /** Writes a checkpoint. */
+  async save(): Promise<void> {
+    using _lock = await this.lockHeld();
+    const { records, env: { clock } } = this.shelf;
+    let begun = { upTo: 0, changes: records.get("changes"), at: 0 }, allAt = 0;
+    await this.#write({
+      contents: { kind: "checkpoint" },
+      bodyOf: (head) => {
+        const saved = records.get("saved");
+        begun = { changes: records.get("changes"), upTo: records.lastHeld(), at: clock.now() };
+        records.set("checkpoint", head.serial);
+        const adds = saved?.cartridge === head.cartridge && !this.isSavedLongAgo();
+        allAt = adds && saved.allAt || begun.at;
+        return checkpointBody(records, head, adds ? saved.upTo : 0, begun.upTo);
+      },
+      until: "read back",
+      record: ({ cartridge }) => {
+        records.set("saved", { cartridge, upTo: begun.upTo, allAt });
+        const isAll = records.get("changes") === begun.changes;
+        records.set("unsavedSince", isAll ? null : begun.at);
+      },
+    });
+  }
+
+  /** The cartridges that can be written now: the begun ones first, and last those that are set aside. */
+  async writable(): Promise<(Cartridge & { fault: Fault | null })[]> {
+    const { aside, loader, env: { owns } } = this.shelf, isPresent = await loader.presence();
+    const disabled = aside.disabled(), rank = (c: Cartridge) => Number(c.files <= 1);
+    return this.shelf.requireRecords().cartridges("value ->> 'state' = 'open'")
+      .filter(({ barcode, trouble }) => !trouble && !disabled.includes(cartridgePart(barcode)))
+      .filter(({ barcode }) => owns(barcode) && isPresent(barcode))
+      .map((cartridge) => ({
+        ...cartridge,
+        fault: aside.faultOf(cartridgePart(cartridge.barcode)),
+      }))
+      .sort((a, b) => Number(a.fault !== null) - Number(b.fault !== null) || rank(a) - rank(b));
+  }
+
+  /** The first that is not among `others`. One of `preferred` goes before it, unless it is set aside. */
+  async choose(
+    others: readonly string[] = [],
+    preferred: readonly string[] = [],
+  ): Promise<Cartridge> {
+    const all = await this.writable(),
+      left = all.filter(({ barcode }) => !others.includes(barcode));
+    const chosen = left.find((c) => c.fault === null && preferred.includes(c.barcode)) ??
+      left.at(0);
+    if (chosen !== undefined) return chosen;
+    const failed = all.find(({ fault }) => fault !== null);
+    throw new NoCartridge(
+      failed === undefined
+        ? `no cartridge has room: add blank ones, and run ${command("label")}`
+        : `all cartridges with room have failed, such as ${failed.barcode}: ${
+          failed.fault!.reason
+        }`,
+    );
+  }
+
+  async #write(job: Job): Promise<void> {
+    for (const tried: string[] = [];;) {
+      this.#requireFitting(job);
+      const { barcode } = await this.choose(tried);
+      if (await this.#tryOn(barcode, job)) return;
+      tried.push(barcode);
+    }
+  }
+
+  #requireFitting({ contents }: Job): void {
+    if (sizeOf(contents) < (this.#tooLarge.get(contents.kind) ?? Infinity)) return;
+    const what = contents.kind === "pack" ? "a pack: lower pack_size" : "the catalog";
+    throw new TapeError(`an empty cartridge has no room for ${what}`);
+  }
+
+  /** False: the records say by now why this cartridge does not take the file. */
+  async #tryOn(barcode: string, job: Job): Promise<boolean> {
+    const { records } = this.shelf, { contents } = job;
+    this.#requireFitting(job);
+    try {
+      await this.#writeOn(barcode, job);
+      return true;
+    } catch (e) {
+      if (isFull(e)) {
+        const isEmpty = records.cartridge(barcode)?.files === 1;
+        if (isEmpty) this.#tooLarge.set(contents.kind, sizeOf(contents));
+        records.change(() => records.update(barcode, { state: "full" }));
+      } else if (!(e instanceof UnfitCartridge || e instanceof TapeDamage)) throw e;
+      return false;
+    }
+  }
+
+  #writeOn(barcode: string, job: Job): Promise<void> {
+    const { isOptional = false } = job;
+    return this.#use({ barcode, purpose: "write", isOptional }, async (lease) => {
+      if (!lease.tape.drive.isProtected) return await this.#append(lease, job);
+      const advice = `take the protection off, and run ${command(`import ${barcode}`)}`;
+      this.shelf.note(barcode, { trouble: `it is write-protected: ${advice}` });
+      await lease.unload();
+      throw new UnfitCartridge(`cartridge ${barcode} is write-protected`);
+    });
+  }
+
+  #use(want: Want, work: (lease: Lease) => Promise<void>): Promise<void> {
+    return this.shelf.use(want, (lease) =>
+      work(lease).catch((e: unknown) => {
+        const isSpot = e instanceof TapeDamage && e.kind === "spot";
+        const mayBeOfCartridge = isSpot || (e instanceof DeviceError && e.scope === "medium");
+        throw mayBeOfCartridge ? this.#counted(want.barcode, e) : e;
+      }));
+  }
+
+  async #append(lease: Lease, job: Job): Promise<void> {
+    const { shelf } = this, { records } = shelf, { tape } = lease;
+    if (job.until !== "buffered" || lease.idleMs >= STOPPED_MS) await this.#flush(lease);
+    await this.#reachEnd(lease);
+    if (job.isDone?.()) return;
+    const head = await this.#appendFile(lease, job.contents, job.bodyOf);
+    if (job.until === "buffered") {
+      // A serial is the time at which its file was begun.
+      if (head.serial - tape.unflushed[0].serial >= FLUSH_MS) await this.#flush(lease);
+      return;
+    }
+    const earlier = (await tape.flush()).slice(0, -1);
+    if (job.until === "read back" && typeof await tape.scan(head.file) === "string") {
+      throw new DeviceError("medium", `file ${head.file} does not read back as it was written`);
+    }
+    const record = () => {
+      this.#account(head.barcode, earlier);
+      shelf.account(head.barcode, head.file, job.isObsolete?.() ? null : head);
+      job.record?.(head);
+    };
+    if (head.kind === "pack") records.change(record);
+    else records.atomically(record);
+    await lease.checkAlerts();
+  }
+
+  /** Gets to where the next file belongs, unless the tape is still there from the last one. */
+  async #reachEnd(lease: Lease): Promise<void> {
+    const { shelf } = this, { tape } = lease, { barcode } = tape.label as Head;
+    const isThere = tape.nextFile === shelf.known(barcode).files + tape.unflushed.length;
+    if (!isThere) {
+      while (await shelf.readToEnd(tape) === "unmarked") await tape.mark();
+    }
+    const known = shelf.known(barcode);
+    if (known.state !== "open") throw new UnfitCartridge(`cartridge ${barcode} is ${known.state}`);
+    const manifests = isThere ? null : manifestsDue(shelf.records, known);
+    if (manifests !== null) await this.#appendFile(lease, { kind: "manifests" }, manifests);
+  }
+
+  async #appendFile(lease: Lease, contents: Contents, bodyOf: Job["bodyOf"]): Promise<Head> {
+    const { tape } = lease, { set, barcode, cartridge } = tape.label as Head;
+    const serial = this.shelf.records.nextSerial(), hasUnflushed = tape.unflushed.length > 0;
+    const head = { set, cartridge, barcode, file: tape.nextFile!, serial, ...contents };
+    await tape.append(head, bodyOf(head)).catch(async (e: unknown) => {
+      if (!isFull(e) || !hasUnflushed) throw e;
+      // The cartridge stays open, and the next try finds the files before it finds the end again.
+      if (tape.isLost) throw new DeviceError("moment", (e as TapeError).message);
+      await this.#flush(lease);
+      throw e;
+    });
+    return head;
+  }
+
+  async #flush(lease: Lease): Promise<void> {
+    const heads = await lease.tape.flush().catch((e: unknown) => {
+      // The files may be lost, which the end of a tape alone never causes.
+      throw isFull(e) ? new DeviceError("medium", (e as TapeError).message) : e;
+    });
+    if (heads.length === 0) return;
+    this.shelf.records.change(() => this.#account(heads[0].barcode, heads));
+    await lease.checkAlerts();
+  }
+
+  /** Within a transaction, after a flush has worked. */
+  #account(barcode: string, heads: readonly Head[]): void {
+    const { shelf } = this;
+    for (const head of heads) shelf.account(barcode, head.file, head);
+    shelf.records.update(barcode, { writeFailures: 0 });
+    shelf.records.set("suspectsDrive", false);
+  }
+
+  /**
+   * Returns what to throw for a failure that may be the cartridge's. It is counted in the records: a
+   * drive tells of a failed write only later, so the try in a second drive can seem to work at first.
+   */
+  #counted(barcode: string, cause: Error): TapeError {
+    const { shelf } = this, { aside, records } = shelf, reason = reasonAbout(barcode, cause);
+    const writeFailures = (shelf.known(barcode).writeFailures ?? 0) + 1;
+    const message = `cartridge ${barcode}: ${reason}`;
+    records.update(barcode, { writeFailures });
+    if (writeFailures === 1) return new DeviceError("medium", message);
+    aside.acquitDrives(barcode);
+    if (records.get("suspectsDrive")) {
+      aside.add(cartridgePart(barcode), { work: "write", reason });
+      return new TapeError(`${message}: clean or check the drive`);
+    }
+    records.set("suspectsDrive", true);
+    shelf.noteDamage(barcode, cause);
+    return new UnfitCartridge(message);
+  }
+}

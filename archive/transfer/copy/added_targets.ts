@@ -1,0 +1,91 @@
+/**
+ * A target that a rule has gained gets the existing packs as they are. Their records get its name, and
+ * verify/mend.ts makes the copies. New packs would double what the other targets hold.
+ *
+ * Invariant: a pack gets no target from which a rule keeps one of its files away.
+ */
+
+import { isColdFailure } from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { isAtHand, readRange } from "../../base/target.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import { PackReader } from "../../stored/copies/pack_reader.ts";
+import { type Subject, survey } from "../../stored/copies/survey.ts";
+import { judge, type Rule } from "../../base/policy/policy.ts";
+import type { PackRecord } from "../../stored/state/pack_records.ts";
+import { packTag } from "../../stored/state/stamp.ts";
+import type { CopyLocation } from "../../stored/copies/listing.ts";
+import type { ManifestEntry } from "../../stored/pack/manifest.ts";
+
+/** By the question. A record lives as long as its `Copies`, which is for one batch. */
+const answers = new WeakMap<PackRecord, Map<string, boolean>>();
+
+async function once(record: PackRecord, question: string, ask: () => Promise<boolean>) {
+  const known = answers.get(record) ?? new Map<string, boolean>();
+  answers.set(record, known);
+  if (!known.has(question)) known.set(question, await ask());
+  return known.get(question)!;
+}
+
+/** A bucket's lifecycle rule can make any pack cold, and only a read tells. */
+function hasBecomeCold(record: PackRecord, { target, key }: CopyLocation) {
+  const read = () => readRange(target, key, { offset: 0, length: 1 }).catch(unreadable);
+  return isAtHand(target) && once(record, `cold ${target.name}`, () => read().then(isColdFailure));
+}
+
+/** Its present files go by their rules, and the others by the names that they were copied under. */
+async function allWant(copies: Copies, record: PackRecord, names: string[]) {
+  const { archive } = copies;
+  const wants = ({ copies }: Pick<Rule, "copies">) =>
+    copies.length === 0 || names.every((name) => copies.includes(name));
+  if (archive.policy.rules.every(wants)) return true;
+  const present = new Set<number>();
+  for await (const inos of archive.volume.search(packTag(record.id))) {
+    const { files, unreadable } = await survey(archive, inos.map((ino) => ({ ino })));
+    if (unreadable.length > 0 || !files.every(({ verdict }) => verdict && wants(verdict))) {
+      return false;
+    }
+    for (const { info } of files) present.add(info.ino);
+  }
+  const mayGo = (entry: ManifestEntry) =>
+    present.has(entry.ino) || wants(judge(archive.policy, { ...entry, project: 0n }, [entry.path]));
+  const entries = await new PackReader(copies).entriesOf(record.id).catch(unreadable);
+  return !(entries instanceof Error) && entries.every(mayGo);
+}
+
+export const mayGoTo = (copies: Copies, record: PackRecord, names: string[]) =>
+  once(record, `to ${names.join("\n")}`, () => allWant(copies, record, names));
+
+/** The file's packs that lack targets, if adding those is all that it needs. Otherwise null. */
+export async function packsToExtend(copies: Copies, file: Subject) {
+  const { stamp, verdict, info } = file, lacking: PackRecord[] = [];
+  if (stamp === null || verdict === null) return null;
+  // Reading the volume is cheaper than loading a cartridge.
+  const isSource = ({ target }: CopyLocation) =>
+    isAtHand(target) || (!target.isCold && info.offlineBlocks > 0);
+  for (const record of new Set(await copies.packsOf(stamp))) {
+    if (record === null) return null;
+    const has = copies.namesOf(record);
+    const gained = verdict.copies.filter((name) => !has.includes(name));
+    const sources = copies.locationsOn(copies.verifiedOn(record), record).filter(isSource);
+    if (sources.length === 0) return null;
+    if (gained.length === 0) continue;
+    // A file that is to leave a target must leave its pack too.
+    if (has.some((name) => !verdict.copies.includes(name))) return null;
+    if (!gained.every((name) => copies.ids.has(name))) return null;
+    if (!await mayGoTo(copies, record, gained)) return null;
+    const cold = await Promise.all(sources.map((copy) => hasBecomeCold(record, copy)));
+    if (!cold.includes(false)) return null;
+    lacking.push(record);
+  }
+  return lacking;
+}
+
+export async function addTargets(copies: Copies, packs: PackRecord[], names: readonly string[]) {
+  for (const { id } of packs) {
+    const record = await copies.records.reread(id);
+    if (record === null) continue;
+    await copies.records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
+    copies.archive.monitor.extendedPacks++;
+  }
+}

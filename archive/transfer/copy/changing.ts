@@ -1,0 +1,51 @@
+/**
+ * Copies the files that never rest, such as logs, databases and checkpoints that are saved by rename,
+ * once they or their names have been without a copy for `copy_within`. Such a copy serves a restore, with
+ * a warning, and never a release.
+ */
+
+import type { Agent } from "../agent.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { failureOf } from "../../stored/copies/retries.ts";
+import { type Subject, survey, type Tell } from "../../stored/copies/survey.ts";
+import { awaitCommits } from "../../stored/state/barrier.ts";
+import { millisecondsOf } from "../../stored/state/inodes.ts";
+import { REPLACED } from "../../stored/state/name_notes.ts";
+import { CHANGED, TO_COPY } from "../../stored/state/queues.ts";
+import { currentStamp } from "../../stored/state/stamp.ts";
+import { Copier } from "./copier.ts";
+import { heirsUpTo } from "./names.ts";
+
+/** Batches of the files that have waited since `time` or longer. One can come twice. */
+async function* waitingSince(agent: Agent, time: number): AsyncIterable<Subject[]> {
+  for await (const entries of CHANGED.walk(agent.volume, time)) {
+    yield (await survey(agent, entries)).files;
+  }
+  for await (const heirs of heirsUpTo(agent, REPLACED)) {
+    yield heirs.filter(({ since }) => since <= time).map(({ file }) => file);
+  }
+}
+
+/** Call it after the files that have rested were copied. */
+export async function copyChanging(agent: Agent, tell: Tell): Promise<void> {
+  const { clock, home, policy: { copyWithinMs, settleMs } } = agent, now = clock.now();
+  if (copyWithinMs > now || await home.format() < 2) return;
+  // One that rests is left to the next pass, which makes a better copy of it.
+  const restsAfterMs = Math.max(settleMs, copyWithinMs / 2);
+  const isChanging = ({ info, verdict }: Subject) =>
+    verdict !== null && verdict.copies.length > 0 && currentStamp(info) === null &&
+    info.offlineBlocks === 0 && clock.now() - millisecondsOf(info.ctime) < restsAfterMs &&
+    (failureOf(info) === null || TO_COPY.timeOf(info) <= now);
+  await using copier = new Copier(agent, tell);
+  const taken = new Set<number>();
+  const isFirst = ({ info: { ino } }: Subject) => !taken.has(ino) && taken.add(ino);
+  for await (const waiting of waitingSince(agent, now - copyWithinMs)) {
+    const files = waiting.filter(isChanging).filter(isFirst);
+    if (files.length === 0) continue;
+    // A crash must not take a file back behind the version that its stamp names.
+    if (!await awaitCommits(agent)) break;
+    await copier.addChanging(files, await Copies.of(agent));
+    if (copier.packs.areAllBlocked) break;
+  }
+  await copier.packs.finish();
+}

@@ -1,0 +1,90 @@
+/** Where a copy gets a file's bytes: from the volume, or from the source of its import. */
+
+import type { FsError } from "../../../fs/io/errors.ts";
+import type { Range, VolumeFile } from "../../../fs/live/volume.ts";
+import { SourceAwayError, survivable } from "../../base/errors.ts";
+import type { SourceFile } from "../../base/import_source.ts";
+import { inFlight } from "../../base/in_flight.ts";
+import type { CutReader, Readable } from "../read/cuts.ts";
+import { checkListed, ListedChecksums, Origins, readListed } from "../read/origins.ts";
+import { failureOf } from "../../stored/copies/retries.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+import { lengthOf } from "../../stored/pack/sparse_map.ts";
+import type { Cut } from "../../stored/pack/writer.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { type Origin, originOf } from "../../stored/state/origin.ts";
+
+const SOURCE_READS_AT_ONCE = 16;
+
+export interface Contents {
+  dataRanges(): AsyncIterable<Range>;
+  read(cut: Cut): AsyncIterable<Uint8Array>;
+  /** All cuts must be read, once and in order: the last one fails if the whole has a wrong checksum. */
+  readonly mustBeReadWhole: boolean;
+  /** Only one cut may be read at a time. */
+  readonly isSequential: boolean;
+}
+
+/** `version` as for `CutReader`. */
+export const volumeContents = (
+  open: VolumeFile,
+  version: bigint | null,
+  reader: CutReader,
+): Contents => ({
+  dataRanges: () => open.dataRanges(),
+  read: (cut) => reader.read(open, version, cut),
+  mustBeReadWhole: false,
+  isSequential: false,
+});
+
+export async function importedContents(
+  { signal }: Archive,
+  { info }: Subject,
+  origin: Origin,
+  source: SourceFile,
+  reader: CutReader,
+): Promise<Contents> {
+  const isListed = origin.checksums !== undefined, checksums = new ListedChecksums(origin);
+  // Or each retry of a file with a wrong checksum would store all but its last piece again.
+  if (isListed && failureOf(info) !== null) {
+    await checkListed(source, origin, () => signal.throwIfAborted());
+  }
+  const readable: Readable = {
+    async read(into, offset) {
+      await source.read(into, offset);
+      checksums.update(into, offset);
+      return into.length;
+    },
+    // The source has those contents, whatever happens to the inode.
+    version: () => Promise.resolve(info.dataVersion),
+    offlineRanges: () => Promise.resolve([]),
+  };
+  return {
+    dataRanges: () => source.dataRanges(),
+    async *read(cut) {
+      yield* reader.read(readable, info.dataVersion, cut);
+      if (cut.offset + cut.bytes === origin.size) checksums.finish();
+    },
+    mustBeReadWhole: isListed,
+    isSequential: true,
+  };
+}
+
+/** The bytes of small imported files, or why they cannot be read. Files with holes are left out. */
+export async function readSmallImported(archive: Archive, files: readonly Subject[]) {
+  const found = new Map<Subject, Uint8Array | FsError>(), away = new Set<number>();
+  await using origins = new Origins(archive);
+  await inFlight(SOURCE_READS_AT_ONCE, files, async (file) => {
+    const origin = originOf(file.info)!;
+    if (away.has(origin.import)) return;
+    try {
+      await using source = await origins.open(origin);
+      const isDense = lengthOf(await Array.fromAsync(source.dataRanges())) === origin.size;
+      if (isDense) found.set(file, await readListed(source, origin));
+    } catch (e) {
+      if (e instanceof SourceAwayError) away.add(origin.import);
+      found.set(file, survivable(e));
+    }
+  });
+  return found;
+}

@@ -1,0 +1,396 @@
+/**
+ * Puts files into packs. Each ends stamped, in the queue of retries, changed (so that the index has it
+ * again), or blocked, which `OpenPacks.stampedUpTo` tells.
+ *
+ * Invariants:
+ * - Only committed contents are copied, and the version is the same after the read. A crash takes an
+ *   uncommitted version back, and its number comes again with other bytes. What `addChanging` copies
+ *   is marked, and is never taken for the contents of a version.
+ * - A version that has a checksum never gets another. It is copied again in the same pieces, and data
+ *   that differs is damage.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import { EFBIG, EIO, ENODATA, ENOENT, ESTALE } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeChange, Range } from "../../../fs/live/volume.ts";
+import { loadedAhead } from "../../base/ahead.ts";
+import {
+  ColdError,
+  DamageError,
+  SourceAwayError,
+  SpoolError,
+  survivable,
+  TargetError,
+} from "../../base/errors.ts";
+import type { Agent } from "../agent.ts";
+import { MismatchError, OnlinePieces, without } from "../read/compare.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { clipped, lengthOf } from "../../stored/pack/sparse_map.ts";
+import type { Cut } from "../../stored/pack/writer.ts";
+import { DAMAGE_ALERT, markingDamaged } from "../../stored/state/damage.ts";
+import { changeAll } from "../../stored/state/inodes.ts";
+import { type Origin, originOf } from "../../stored/state/origin.ts";
+import { IMPORTED, TO_COPY } from "../../stored/state/queues.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
+import { fetcherOf } from "../read/recorded.ts";
+import { currentStamp, type Stamp } from "../../stored/state/stamp.ts";
+import { Origins } from "../read/origins.ts";
+import { addTargets, packsToExtend } from "./added_targets.ts";
+import { FileCopy } from "./file_copy.ts";
+import { type Contents, importedContents, readSmallImported, volumeContents } from "./contents.ts";
+import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
+import { Pacer } from "./pacer.ts";
+import { unchangedPieces } from "./unchanged.ts";
+import { retryNames, tryingAgain } from "../../stored/copies/retries.ts";
+import { stageFile } from "../stage/stage_file.ts";
+import { nameOf, outcome, type Subject, survey, type Tell } from "../../stored/copies/survey.ts";
+import { filesBeingWritten } from "../../stored/state/space.ts";
+import type { Fetched } from "../read/piece.ts";
+import { recordedStamp } from "../../stored/copies/earlier_inodes.ts";
+
+/** Files up to this size are read many at a time, and so many bytes of them. From a source, up to a chunk. */
+const SMALL_BYTES = 256 << 10;
+const GROUP_BYTES = 8 << 20;
+/** Each may keep a directory of its source open. */
+const GROUP_IMPORTED = 256;
+/** After so long another process may have copied what a survey found without a copy. */
+const SURVEY_MS = 300_000;
+
+type AddPiece = (fetched: Fetched) => Promise<void>;
+
+const byPath = (a: Subject, b: Subject): number => a.paths[0] < b.paths[0] ? -1 : 1;
+
+export class Copier implements AsyncDisposable {
+  readonly packs: OpenPacks;
+  /** Why sources could not be read, by the numbers of their imports. They are not tried again. */
+  readonly awaySources = new Map<number, string>();
+  readonly #reader = new CutReader();
+  readonly #pacer: Pacer;
+  #changes: InodeChange[] = [];
+  /** The copies whose last pieces are still being read. One that fails the whole pass stays. */
+  readonly #ending = new Set<Promise<void>>();
+  /** Ends all reading, when one of those has failed so or the copier is disposed of. */
+  readonly #stop = new AbortController();
+  /** Callers survey a batch while the one before it is added. */
+  #lastAddAt: number;
+
+  /** Once `isCalledOff`, the files that it was given and has not begun stay as they are. */
+  constructor(
+    private readonly agent: Agent,
+    private readonly tell: Tell,
+    private readonly isCalledOff = () => false,
+  ) {
+    this.packs = new OpenPacks(agent, tell);
+    this.#pacer = new Pacer(agent);
+    this.#lastAddAt = agent.clock.now();
+  }
+
+  /** `committedSeq`: of a moment before the files were surveyed. */
+  async add(files: readonly Subject[], copies: Copies, committedSeq: number): Promise<void> {
+    const { clock } = this.agent, due: Subject[] = [];
+    let surveyedAt = this.#lastAddAt, copied = new Map<number, Subject>(), done = 0;
+    this.#lastAddAt = clock.now();
+    const written = await filesBeingWritten(this.agent);
+    for (const file of files) {
+      if (!await copies.needsPacking(file)) this.#pass(file);
+      else if (file.verdict === null) this.#postpone(file, "its directory is being moved");
+      else if (file.info.dataSeq > committedSeq) this.#changed(file);
+      else if (file.stamp !== null && await this.#addTargets(file, copies)) this.#pass(file);
+      else if (written.has(file.info.ino)) this.#postpone(file, "it is still being written");
+      else due.push(file);
+    }
+    const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
+    for await (const [group, contents] of groups) {
+      for (const file of group) {
+        if (this.isCalledOff()) break;
+        if (clock.now() - surveyedAt >= SURVEY_MS) {
+          surveyedAt = clock.now();
+          copied = await this.#copiedMeanwhile(due.slice(done));
+        }
+        const fresh = copied.get(file.info.ino);
+        if (fresh?.info.dataVersion === file.info.dataVersion) this.#pass(fresh);
+        else await this.#copy(file, copies, contents.get(file) ?? null);
+        done++;
+      }
+      if (this.isCalledOff()) break;
+    }
+    await this.#endBatch();
+  }
+
+  async #addTargets(file: Subject, copies: Copies): Promise<boolean> {
+    const packs = await packsToExtend(copies, file);
+    if (packs === null) return false;
+    await addTargets(copies, packs, file.verdict!.copies);
+    return true;
+  }
+
+  /**
+   * Copies files that never rest, as they are while they are read. Their versions must have been
+   * committed since they were surveyed.
+   */
+  async addChanging(files: readonly Subject[], copies: Copies): Promise<void> {
+    for (const file of files) await this.#attempt(file, () => this.#copyLarge(file, copies, true));
+    await this.#endBatch();
+  }
+
+  async #endBatch(): Promise<void> {
+    await this.packs.closeAside();
+    await Promise.all(this.#ending);
+    await changeAll(this.agent.volume, this.#changes.splice(0));
+    await this.packs.closeOld();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stop.abort();
+    await Promise.allSettled(this.#ending);
+    await this.packs[Symbol.asyncDispose]();
+  }
+
+  /** By inode. A second copy would stay on the targets for all of `keep`. */
+  async #copiedMeanwhile(files: readonly Subject[]): Promise<Map<number, Subject>> {
+    const copies = await Copies.of(this.agent), copied = new Map<number, Subject>();
+    for (const file of (await survey(this.agent, files.map(({ info }) => info))).files) {
+      if (!await copies.needsPacking(file)) copied.set(file.info.ino, file);
+    }
+    return copied;
+  }
+
+  async #readSmall(files: readonly Subject[]): Promise<Map<Subject, Uint8Array | FsError>> {
+    const small = files.filter((file) => this.#isSmall(file));
+    const contents = await this.agent.volume.readWhole(small.map((file) => file.info));
+    const imported = files.filter((file) =>
+      this.#hasSource(file) && file.info.size <= this.#mostInOneRead(file)
+    );
+    return new Map([
+      ...small.map((file, i) => [file, contents[i]] as const),
+      ...await readSmallImported(this.agent, imported),
+    ]);
+  }
+
+  #hasSource({ info }: Subject): boolean {
+    const origin = originOf(info);
+    return origin !== null && !this.awaySources.has(origin.import);
+  }
+
+  #isSmall(file: Subject): boolean {
+    const { info } = file, { size, offlineBlocks, onlineBlocks } = info;
+    return offlineBlocks === 0 && onlineBlocks * SM_SIZE >= size && currentStamp(info) === null &&
+      size <= Math.min(SMALL_BYTES, this.#mostInOneRead(file));
+  }
+
+  #mostInOneRead({ verdict }: Subject): number {
+    return Math.min(this.agent.policy.chunkBytes, this.packs.pieceLimit(verdict!.copies));
+  }
+
+  *#groups(files: readonly Subject[]): Iterable<Subject[]> {
+    for (let from = 0, to = 0; from < files.length; from = to) {
+      for (let bytes = 0; to < files.length && bytes < GROUP_BYTES; to++) {
+        const { info } = files[to];
+        bytes += Math.max(info.size, originOf(info) === null ? 0 : GROUP_BYTES / GROUP_IMPORTED);
+      }
+      yield files.slice(from, to);
+    }
+  }
+
+  #copy(file: Subject, copies: Copies, contents: Uint8Array | FsError | null): Promise<void> {
+    return this.#attempt(file, async () => {
+      if (contents instanceof FsError) throw contents;
+      if (contents !== null) return await this.#copySmall(file, contents);
+      const origin = originOf(file.info);
+      if (origin !== null) return await this.#copyImported(file, origin, copies);
+      const stamp = await recordedStamp(copies, file.info);
+      if (stamp === null) await this.#copyLarge(file, copies);
+      else await this.#copyAgain(file, stamp, copies);
+    });
+  }
+
+  async #attempt(file: Subject, copy: () => Promise<void>): Promise<void> {
+    this.#throwIfStopped();
+    await copy().catch((e) => this.#survive(file, e));
+  }
+
+  #survive(file: Subject, e: unknown): void {
+    if (e instanceof SpoolError) throw e;
+    this.#failed(file, survivable(e));
+  }
+
+  #throwIfStopped(): void {
+    this.agent.signal.throwIfAborted();
+    this.#stop.signal.throwIfAborted();
+  }
+
+  async #copySmall(file: Subject, contents: Uint8Array): Promise<void> {
+    const pack = await this.packs.roomFor(file.verdict!.copies, contents.length);
+    await new FileCopy(this.agent, file).add(pack, wholeCut(contents.length), contents);
+    await this.#pacer.count(contents.length);
+  }
+
+  async #copyImported(file: Subject, origin: Origin, copies: Copies): Promise<void> {
+    const away = this.awaySources.get(origin.import);
+    if (away !== undefined) throw new SourceAwayError(away);
+    await using origins = new Origins(this.agent);
+    await using source = await origins.open(origin);
+    const contents = await importedContents(this.agent, file, origin, source, this.#reader);
+    await (await this.#beginPieces(file, copies, contents, false)).ended;
+  }
+
+  async #copyLarge(file: Subject, copies: Copies, isChanging = false): Promise<void> {
+    const { agent } = this, { info } = file;
+    // It was grown while it was offline (`stampForStaging`), or released without a copy.
+    if (info.offlineBlocks > 0) await stageFile(agent, file, copies);
+    await using cleanup = new AsyncDisposableStack();
+    const open = cleanup.use(await agent.volume.open(info.ino));
+    const contents = volumeContents(open, isChanging ? null : info.dataVersion, this.#reader);
+    const { ended, isFinished } = await this.#beginPieces(file, copies, contents, isChanging);
+    if (isFinished) return;
+    const opened = cleanup.move();
+    this.#endLater(file, ended.finally(() => opened.disposeAsync()));
+  }
+
+  #endLater(file: Subject, copy: Promise<void>): void {
+    const ending = copy.catch((e) => this.#survive(file, e));
+    this.#ending.add(ending);
+    ending.then(() => this.#ending.delete(ending), (e) => this.#stop.abort(e));
+  }
+
+  /** Stores the parts of the file that the targets do not have yet. It returns when the last has begun. */
+  async #beginPieces(file: Subject, copies: Copies, contents: Contents, isChanging: boolean) {
+    const { agent, packs } = this, { info } = file, names = file.verdict!.copies;
+    const read = (cut: Cut) => this.#counted(contents.read(cut));
+    const pieceLimit = packs.pieceLimit(names);
+    let ranges: Promise<Range[]> | undefined;
+    const dataRanges = () => ranges ??= Array.fromAsync(contents.dataRanges());
+    const same = contents.mustBeReadWhole
+      ? []
+      : await unchangedPieces(copies, { ...file, dataRanges, read, pieceLimit });
+    // A pack that was opened before an upgrade cannot name pieces in other packs.
+    const canShare = same.length > 0 && (await packs.roomFor(names, 0)).writer.head.format >= 2;
+    const kept = canShare ? same : [];
+    const copy = new FileCopy(agent, file, kept, isChanging),
+      all = { offset: 0, length: info.size };
+    const taken = kept.map(({ offset, bytes }) => ({ offset, length: bytes }));
+    try {
+      for (const part of kept.length === 0 ? [all] : without([all], taken)) {
+        const data = kept.length === 0 ? contents.dataRanges() : clipped(await dataRanges(), part);
+        for await (const cut of cutsOf(data, part, pieceLimit)) {
+          if (copy.hasFailed) await copy.ended;
+          const length = lengthOf(cut.ranges),
+            add = (to: OpenPack) => copy.addBeside(to, cut, read(cut));
+          if (contents.isSequential) await add(await packs.roomFor(names, length));
+          else await packs.fill(names, length, add);
+        }
+      }
+    } catch (e) {
+      // The caller closes the file.
+      await copy.ended.catch(() => {});
+      throw e;
+    }
+    return copy;
+  }
+
+  /** Takes each piece from the volume if it is online and has its checksum, else from its old pack. */
+  async #copyAgain(file: Subject, { pieces: old }: Stamp, copies: Copies): Promise<void> {
+    const { info } = file, names = file.verdict!.copies, copy = new FileCopy(this.agent, file);
+    if (old.some(({ length }) => length > this.agent.spool.freeBytes() / 2)) {
+      throw new FsError(EFBIG, "the spool is too small for the pieces of its earlier copy");
+    }
+    const fetcher = fetcherOf(copies, file);
+    const isOffline = info.onlineBlocks === 0 && info.offlineBlocks > 0;
+    await using open = isOffline ? null : await this.agent.volume.open(info.ino);
+    const online = open &&
+      new OnlinePieces(open, info, (p) => fetcher.rangesOf(p), this.agent.hashers, this.#reader);
+    for (const piece of old) {
+      const pack = await this.packs.roomFor(names, piece.length), { offset, bytes } = piece;
+      const add: AddPiece = ({ ranges, data }) =>
+        copy.add(pack, { offset, bytes, ranges }, this.#counted(data));
+      if (online === null || await online.stateOf(piece) !== "online") {
+        await fetcher.fetch(piece, add);
+      } else {
+        await this.#addOnline(file, online, piece, add).catch((e) =>
+          this.#addInsteadOfDamaged(file, e, () => fetcher.fetch(piece, add))
+        );
+      }
+    }
+  }
+
+  async #addOnline(file: Subject, online: OnlinePieces, piece: Piece, add: AddPiece) {
+    const recorded = await online.recordedRanges(piece);
+    if (recorded !== null) {
+      return await add({ ranges: recorded, data: online.readChecked(piece, recorded) });
+    }
+    // The checksum cannot be computed any more, and a copy that may be good is better than none.
+    const why = "its holes were filled, and their map is lost";
+    this.agent.monitor.log(`warning: ${nameOf(file)} is copied without a comparison: ${why}`);
+    const ranges = await online.presentRanges(piece);
+    await add({ ranges, data: online.read(piece, ranges) });
+  }
+
+  /** For `catch`: marks the file as damaged if `e` says so, and takes the piece from its old pack. */
+  async #addInsteadOfDamaged(file: Subject, e: unknown, addFromPack: () => Promise<void>) {
+    if (!(e instanceof MismatchError)) throw e;
+    this.#changes.push(markingDamaged(file.info));
+    this.agent.monitor.raise(DAMAGE_ALERT, `${nameOf(file)} is damaged: ${e.message}`);
+    await addFromPack().catch((failure: unknown) => {
+      if (!(failure instanceof DamageError)) throw failure;
+      throw new FsError(EIO, `it is damaged: ${e.message}, and there is ${failure.message}`);
+    });
+  }
+
+  async *#counted(data: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+    for await (const chunk of data) {
+      this.#throwIfStopped();
+      await this.#pacer.count(chunk.length);
+      yield chunk;
+    }
+  }
+
+  // ---- files that go into no pack ----
+
+  #pass(file: Subject): void {
+    this.#dequeue(file);
+    const isExcluded = file.verdict!.copies.length === 0;
+    this.tell(
+      isExcluded ? outcome(file, "excluded", "no rule asks for a copy") : outcome(file, "already"),
+    );
+  }
+
+  #changed(file: Subject): void {
+    this.#dequeue(file);
+    this.tell(outcome(file, "later", "it is being changed"));
+  }
+
+  #dequeue({ info }: Subject): void {
+    const remove = retryNames([...info.xattrs.keys()]);
+    if (remove.length > 0) this.#changes.push({ ino: info.ino, remove });
+  }
+
+  #postpone(file: Subject, reason: string): void {
+    const { ino, xattrs } = file.info, entry = TO_COPY.entry(0);
+    if (!xattrs.has(entry[0])) this.#changes.push({ ino, set: [entry] });
+    this.tell(outcome(file, "later", reason));
+  }
+
+  /** A file in the queue of its import stays as it is: there may be millions. */
+  #awaitSource(file: Subject, { message }: SourceAwayError): void {
+    const { info } = file;
+    this.awaySources.set(originOf(info)!.import, message);
+    if (!IMPORTED.has(info)) this.#changes.push(tryingAgain(info, message, this.agent.clock.now()));
+    this.tell(outcome(file, "later", message));
+  }
+
+  #failed(file: Subject, e: FsError): void {
+    if (e instanceof Blocked) return this.tell(outcome(file, "later", e.message));
+    if (e instanceof SourceAwayError) return this.#awaitSource(file, e);
+    if (e.errno === ESTALE || e.errno === ENOENT) return this.#changed(file);
+    // Another agent may have copied and released it since the survey.
+    if (e.errno === ENODATA) return this.#postpone(file, "it was released meanwhile");
+    this.agent.monitor.failures.copy++;
+    const reason = e instanceof ColdError
+      ? `${e.message}: run \`scoutfs archive rescan\``
+      : e.message;
+    this.#changes.push(tryingAgain(file.info, reason, this.agent.clock.now()));
+    this.tell(outcome(file, e instanceof TargetError ? "later" : "failed", reason));
+  }
+}

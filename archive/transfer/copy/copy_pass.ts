@@ -1,0 +1,282 @@
+/**
+ * One pass over what is to be copied: the queue of retries, then the data_seq index from the cursor,
+ * then imported files.
+ *
+ * Invariant: the cursor passes only files that are stamped, queued, changed again or excluded.
+ */
+
+import type { InodeInfo, Position } from "../../../fs/live/volume.ts";
+import { loadedAhead } from "../../base/ahead.ts";
+import { isOutdated } from "../../base/env.ts";
+import { isTargetFailure } from "../../base/errors.ts";
+import type { Agent } from "../agent.ts";
+import { Dispatcher, type Due } from "../nodes/dispatcher.ts";
+import type { Member } from "../nodes/member.ts";
+import { askForCommits, awaitCommits } from "../../stored/state/barrier.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll, millisecondsOf } from "../../stored/state/inodes.ts";
+import { awaitsItsImport } from "../../stored/state/origin.ts";
+import { FOREVER, isBefore, TO_COPY } from "../../stored/state/queues.ts";
+import { noteChanges, oldestNote } from "./ages.ts";
+import { copyChanging } from "./changing.ts";
+import { Copier } from "./copier.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { copyCursor, Cursor, judgedUpTo } from "./cursor.ts";
+import { copyImported } from "./imported.ts";
+import { notePlaces } from "./moves.ts";
+import { requeueMoved } from "./requeue.ts";
+import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../../stored/copies/retries.ts";
+import { nameOf, type Outcome, type Subject, survey } from "../../stored/copies/survey.ts";
+import { InodeSet } from "../../stored/catalog/inode_set.ts";
+import type { Pressure } from "../space/pressure.ts";
+
+/** Waits until the indexes have what any node has changed up to now. */
+export async function catchUp(archive: Archive): Promise<void> {
+  if (await awaitCommits(archive)) return;
+  archive.monitor.log("warning: another node does not commit: the latest changes are left out");
+}
+
+export interface PassOptions {
+  readonly settleMs: number;
+  /** Files that failed are tried whether or not their pause is over. */
+  readonly retriesAll: boolean;
+  /** Of a keeper, who shares the work with the other agents. */
+  readonly member?: Member;
+  /** While it is high no file need settle. While it is urgent the pass follows the writers. */
+  readonly pressure?: Pick<Pressure, "isHigh" | "isUrgent" | "hasWriters">;
+}
+
+/** Returns whether files are left: they have not settled, or the configuration has changed. */
+export async function copyPass(agent: Agent, options: PassOptions): Promise<boolean> {
+  using _lock = await agent.spool.lock(`copy-${agent.id}`);
+  for (;;) {
+    const team = options.member && new Team(agent, options.member);
+    await copyPassed(agent, options.retriesAll ? FOREVER : agent.clock.now(), team);
+    const hasUnsettled = await copyChanged(agent, options, team);
+    if (isOutdated(agent)) return true;
+    if (team?.isCalledOff()) continue;
+    const yieldsWhenFull = team !== undefined;
+    if (await copyImported(agent, logFailure(agent), { yieldsWhenFull })) continue;
+    await watchFailures(agent);
+    return hasUnsettled;
+  }
+}
+
+/**
+ * A batch can take days. So a keeper begins again when its configuration changes, and one that began
+ * alone also when the first mover joins.
+ */
+class Team {
+  readonly #wasAlone: boolean;
+  #hasGrown = false;
+
+  constructor(private readonly agent: Agent, readonly member: Member) {
+    this.#wasAlone = !member.hasMovers;
+  }
+
+  readonly isCalledOff = (): boolean =>
+    (this.#hasGrown ||= this.#wasAlone && this.member.hasMovers) || isOutdated(this.agent);
+}
+
+export const logFailure = ({ monitor }: Archive) => (outcome: Outcome): void => {
+  if (outcome.result === "failed") monitor.logFailure("copy", outcome);
+};
+
+type Walk = AsyncIterable<Position[]>;
+
+/** In a team, movers get the first go at each batch. */
+function shared(agent: Agent, walk: Walk, settleMs: number, team: Team | undefined): Walk {
+  const dueOf = async (entries: Position[]): Promise<Due> => {
+    const committedSeq = await agent.volume.committedSeq();
+    const needy = await needyOf(agent, (await survey(agent, entries)).files, committedSeq);
+    const files = await settledOf(agent, needy.files, settleMs, committedSeq);
+    const isLast = files.length < needy.files.length;
+    return { files: await forOwnTargets(agent, files), committedSeq, isLast };
+  };
+  return team === undefined ? walk : new Dispatcher(agent, team.member).ahead(walk, dueOf);
+}
+
+/** Where the catalog is on tape, only the keeper can tell that this volume is a snapshot. */
+async function forOwnTargets({ destinations }: Agent, files: Subject[]): Promise<Subject[]> {
+  const foreign = new Set<string>(), namesOf = ({ verdict }: Subject) => verdict?.copies ?? [];
+  for (const name of new Set(files.flatMap(namesOf))) {
+    if (isTargetFailure(await destinations.reach(name), "foreign")) foreign.add(name);
+  }
+  return files.filter((file) => !namesOf(file).some((name) => foreign.has(name)));
+}
+
+async function needyOf(agent: Agent, all: readonly Subject[], committedSeq: number) {
+  const copies = await Copies.of(agent), files: Subject[] = [];
+  for (const file of all) {
+    if (file.info.dataSeq > committedSeq || awaitsItsImport(file.info)) continue;
+    if (await copies.needsPacking(file)) files.push(file);
+  }
+  return { files, copies };
+}
+
+export const copyQueued = (agent: Agent, until: number): Promise<void> =>
+  copyFromQueue(agent, until, () => true);
+
+/**
+ * The catalog's walk also queues files that a pass had only looked at. Those stay for the walk of the
+ * index, which lets them settle.
+ */
+async function copyPassed(agent: Agent, until: number, team?: Team): Promise<void> {
+  const judged = await judgedUpTo(agent);
+  const isDue = ({ info, stamp }: Subject) =>
+    stamp !== null || failureOf(info) !== null ||
+    isBefore({ seq: info.dataSeq, ino: info.ino }, judged);
+  await copyFromQueue(agent, until, isDue, team);
+}
+
+async function copyFromQueue(
+  agent: Agent,
+  until: number,
+  isDue: (file: Subject) => boolean,
+  team?: Team,
+) {
+  await requeueMoved(agent);
+  const failed = new Set<number>(), log = logFailure(agent);
+  await using copier = new Copier(agent, (outcome) => {
+    // Those that fail are queued again, ahead of this walk.
+    if (outcome.reason !== null && until === FOREVER) failed.add(outcome.ino);
+    log(outcome);
+  }, team?.isCalledOff);
+  const walk = until === 0 || until === FOREVER
+    ? TO_COPY.walk(agent.volume, until)
+    : TO_COPY.due(agent.volume, until, MAX_PAUSE_MS);
+  for await (const entries of shared(agent, walk, 0, team)) {
+    const committedSeq = await agent.volume.committedSeq();
+    const { files } = await survey(agent, entries.filter(({ ino }) => !failed.has(ino)));
+    await copier.add(files.filter(isDue), await Copies.of(agent), committedSeq);
+    if (copier.packs.areAllBlocked || team?.isCalledOff()) break;
+  }
+  await copier.packs.finish();
+}
+
+const oldestOf = (files: readonly Subject[]): number | null =>
+  files.length === 0 ? null : Math.min(...files.map(({ info }) => uncopiedSince(info)));
+
+const behind = (entries: readonly Position[]): Position => (
+  { seq: entries.at(-1)!.seq, ino: entries.at(-1)!.ino + 1 }
+);
+
+/** Then the queue of retries and the imports get their turn. */
+const MOST_FOLLOWING_MS = 60_000;
+/** While writers are held back, noting the ages of what a pass has left gets this share of its time. */
+const LOOK_SHARE = 1 / 4, LEAST_LOOK_MS = 1000;
+
+/**
+ * The batches of the data_seq index from `from` on. Under pressure it goes on with what was written
+ * meanwhile, so that the targets do not stand idle while one pass ends and the next begins.
+ */
+async function* changedFrom(
+  agent: Agent,
+  from: Position,
+  pressure: PassOptions["pressure"],
+  through: (walk: Walk) => Walk,
+) {
+  const { volume, clock } = agent, began = clock.now();
+  for (let hasMore = true; hasMore;) {
+    if (pressure?.isHigh) await askForCommits(agent);
+    hasMore = false;
+    const committedSeq = await volume.committedSeq();
+    const walk = through(volume.walk("data_seq", from, committedSeq));
+    for await (const [entries, found] of loadedAhead(walk, (entries) => survey(agent, entries))) {
+      yield { entries, committedSeq, ...found };
+      from = behind(entries);
+      hasMore = pressure?.isUrgent === true && Math.abs(clock.now() - began) < MOST_FOLLOWING_MS;
+    }
+  }
+}
+
+async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Promise<boolean> {
+  const { volume, monitor, clock } = agent, { pressure } = options, began = clock.now();
+  const settleMs = pressure?.isHigh ? 0 : options.settleMs;
+  await using cursor = new Cursor(agent, await copyCursor(agent));
+  // A file that comes by again may still be in an open pack, so it is left to the next pass.
+  const taken = new InodeSet(), log = logFailure(agent);
+  await using copier = new Copier(agent, (outcome) => {
+    if (outcome.result === "later") taken.delete(outcome.ino);
+    log(outcome);
+  }, team?.isCalledOff);
+  const { packs } = copier, noted = await oldestNote(agent);
+  if (team !== undefined) packs.deviceBytes = (await volume.dataSpace()).total;
+  let unsettled: Subject[] = [], oldest: number | null = null, trouble: string | null = null;
+  async function* announced(walk: Walk) {
+    for await (const entries of shared(agent, walk, settleMs, team)) {
+      await cursor.lookUpTo(behind(entries));
+      yield entries;
+    }
+  }
+  const batches = changedFrom(agent, cursor.saved, pressure, announced);
+  for await (const { entries, committedSeq, files, above, unreadable: [broken] } of batches) {
+    await notePlaces(agent, above);
+    const { files: needy, copies } = await needyOf(agent, files, committedSeq);
+    if (needy.length > 0 && (oldest === null || !cursor.isHeld)) {
+      oldest = oldestOf(needy);
+      monitor.since.oldestUncopied = Math.min(oldest!, noted ?? Infinity);
+    }
+    // It cannot be queued either: the next pass comes by again.
+    if (broken) trouble ??= `cannot copy inode ${broken.ino}: ${broken.error.message}`;
+    const settled = await settledOf(agent, needy, settleMs, committedSeq);
+    packs.position = entries[0];
+    const again = settled.filter(({ info }) => taken.has(info.ino));
+    await changeAll(volume, again.map(({ info: { ino } }) => ({ ino, set: [TO_COPY.entry(0)] })));
+    const fresh = settled.filter(({ info }) => !taken.has(info.ino));
+    for (const { info } of fresh) taken.add(info.ino);
+    await copier.add(fresh, copies, committedSeq);
+    // The position stays before this batch.
+    if (team?.isCalledOff()) break;
+    unsettled = needy.slice(settled.length);
+    packs.position = entries.find(({ ino }) => ino === unsettled[0]?.info.ino) ?? behind(entries);
+    await cursor.moveTo(broken ? null : packs.stampedUpTo);
+    if (unsettled.length > 0 || packs.areAllBlocked) break;
+  }
+  await packs.finish();
+  await cursor.moveTo(packs.stampedUpTo);
+  if (trouble === null) monitor.clear("reading inodes");
+  else monitor.raise("reading inodes", trouble);
+  if (!cursor.isHeld) oldest = oldestOf(unsettled);
+  await copyChanging(agent, logFailure(agent));
+  // The look can chase a writer on another node for minutes, while nothing is copied or freed.
+  const copiedAt = clock.now(), mostMs = Math.max(LEAST_LOOK_MS, LOOK_SHARE * (copiedAt - began));
+  const mayCopy = () => pressure?.hasWriters === true && !packs.areAllBlocked;
+  await noteChanges(agent, () => mayCopy() && Math.abs(clock.now() - copiedAt) > mostMs);
+  const times = [oldest, await oldestNote(agent)].filter((time) => time !== null);
+  monitor.since.oldestUncopied = times.length > 0 ? Math.min(...times) : null;
+  return unsettled.length > 0;
+}
+
+/**
+ * The files before the first that has not rested for `settleMs`. ctime tells, but chmod moves it too
+ * and clocks jump: so a mark bounds the time for which one file holds up the others.
+ */
+async function settledOf(archive: Archive, files: Subject[], settleMs: number, seq: number) {
+  if (settleMs === 0 || files.length === 0) return files;
+  const now = archive.clock.now(), mark = await archive.home.get("copy.mark");
+  const isMarked = (info: InodeInfo) => mark !== null && info.dataSeq <= mark.seq;
+  const first = files.findIndex(({ info }) =>
+    now - millisecondsOf(info.ctime) < settleMs &&
+    !(isMarked(info) && Math.abs(now - mark!.at) >= settleMs)
+  );
+  if (first < 0) return files;
+  if (!isMarked(files[first].info)) await archive.home.set("copy.mark", { at: now, seq });
+  return files.slice(0, first);
+}
+
+/** An alert stands while files fail. */
+async function watchFailures(archive: Archive): Promise<void> {
+  const { monitor, volume } = archive;
+  for await (const entries of TO_COPY.walk(volume, FOREVER, { seq: 1, ino: 0 })) {
+    const failing = (await survey(archive, entries)).files.filter(({ info }) => failureOf(info));
+    if (failing.length === 0) break;
+    const times = failing.map(({ info }) => failureOf(info)!.since);
+    monitor.since.oldestUncopied = Math.min(monitor.since.oldestUncopied ?? Infinity, ...times);
+    const line = `files cannot be copied, such as ${
+      nameOf(failing[0])
+    }: see \`scoutfs archive status\``;
+    return monitor.raise("copying files", line);
+  }
+  monitor.clear("copying files");
+}

@@ -1,0 +1,159 @@
+/**
+ * One file on its way into packs, from its first piece to its last.
+ *
+ * Invariants:
+ * - The pack of the last piece stamps the file. From format 2 on each earlier pack notes its piece on the
+ *   file as *unfinished*, which keeps that pack and lets an interrupted copy resume.
+ * - Pieces that are read side by side end in order, and none ends well after one before it has failed.
+ */
+
+import { EFBIG } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Agent } from "../agent.ts";
+import { placeAfterCopy } from "../space/release.ts";
+import { outcome, type Subject } from "../../stored/copies/survey.ts";
+import { MAX_PIECES, type PackedFile, type Piece } from "../../stored/pack/manifest.ts";
+import type { Cut } from "../../stored/pack/writer.ts";
+import { millisecondsOf } from "../../stored/state/inodes.ts";
+import { replaceableNames, unfinishedName } from "../../stored/state/stamp.ts";
+import type { OpenPack } from "./open_packs.ts";
+
+/** Of a file's further names, and of its attributes, in a pack. The catalog has them all. */
+const MAX_EXTRA_CHARS = 128 << 10;
+
+export class FileCopy {
+  /** It has gaps for those that are being added. */
+  readonly #pieces: Piece[] = [];
+  /** The places in `#pieces`, by offset. */
+  readonly #places = new Map<number, number>();
+  #hasTables: boolean | undefined;
+  /** The last call of `addBeside`. */
+  #latest = Promise.resolve();
+  #hasFailed = false;
+  #isFinished = false;
+  readonly #unfinished: string[] = [];
+  #begun: number | null = null;
+  #storedBytes = 0;
+  #nextKept = 0;
+
+  /**
+   * `kept`: the pieces that the targets have already, sorted. `isChanging`: the file may change while it
+   * is read.
+   */
+  constructor(
+    private readonly agent: Agent,
+    private readonly file: Subject,
+    private readonly kept: readonly Piece[] = [],
+    private readonly isChanging = false,
+  ) {}
+
+  /** Whether its last piece is in a pack. */
+  get isFinished(): boolean {
+    return this.#isFinished;
+  }
+
+  /** Whether a call of `addBeside` has failed. */
+  get hasFailed(): boolean {
+    return this.#hasFailed;
+  }
+
+  /** Settles when all calls of `addBeside` have ended, and rejects if one has failed. */
+  get ended(): Promise<void> {
+    return this.#latest;
+  }
+
+  /** As `add`, while earlier pieces may still be on their way into other packs. */
+  addBeside(pack: OpenPack, cut: Cut, data: AsyncIterable<Uint8Array>): Promise<void> {
+    const earlier = this.#latest;
+    return this.#latest = this.add(pack, cut, this.#endingAfter(earlier, data)).catch(async (e) => {
+      this.#hasFailed = true;
+      await Promise.allSettled([earlier]);
+      throw e;
+    });
+  }
+
+  async *#endingAfter(earlier: Promise<void>, data: AsyncIterable<Uint8Array>) {
+    for await (const part of data) {
+      if (this.#hasFailed) await earlier;
+      yield part;
+    }
+    await earlier;
+  }
+
+  /** Adds the next piece that is not among the kept ones. After a failure it can be tried again. */
+  async add(pack: OpenPack, cut: Cut, data: Uint8Array | AsyncIterable<Uint8Array>): Promise<void> {
+    const { agent: { policy }, file: { info }, kept, isChanging } = this, pieces = this.#pieces;
+    this.#takeKeptBefore(cut.offset);
+    const { format, created } = pack.writer.head, isLast = cut.offset + cut.bytes === info.size;
+    // A copy that began before an upgrade ends as it began: a list of parts needs all their tables.
+    this.#hasTables ??= format >= 2 && (cut.bytes < info.size || info.size > policy.chunkBytes);
+    const hasTable = this.#hasTables, index = this.#placeOf(cut);
+    if (hasTable && index >= MAX_PIECES) {
+      const advice = "raise pack_size, or give the spool more room";
+      throw new FsError(EFBIG, `it would have more than ${MAX_PIECES} pieces: ${advice}`);
+    }
+    const piece = await pack.writer.add(packedFile(this.file), {
+      ...cut,
+      part: kept.some(({ within }) => within !== undefined) ? undefined : index + 1,
+      chunkBytes: hasTable ? policy.chunkBytes : undefined,
+      before: hasTable && isLast && index > 0 ? pieces : undefined,
+      isChanging,
+    }, data);
+    pieces[index] = piece;
+    this.#begun ??= created;
+    this.#storedBytes += piece.length;
+    if (isLast) this.#finish(pack);
+    else if (hasTable) this.#noteUnfinished(pack, piece);
+  }
+
+  #placeOf({ offset }: Cut | Piece): number {
+    if (!this.#places.has(offset)) this.#places.set(offset, this.#places.size);
+    return this.#places.get(offset)!;
+  }
+
+  #takeKeptBefore(offset: number): void {
+    for (let piece; (piece = this.kept.at(this.#nextKept)) && piece.offset < offset;) {
+      this.#pieces[this.#placeOf(piece)] = this.isChanging ? { ...piece, changing: true } : piece;
+      this.#nextKept++;
+    }
+  }
+
+  #noteUnfinished(pack: OpenPack, { changing, ...piece }: Piece): void {
+    const { ino, dataVersion, dataSeq, size } = this.file.info;
+    // No file has the data_seq 0, so what was read during changes is compared before it is used.
+    const one = { dataVersion, dataSeq: changing ? 0 : dataSeq, size, piece };
+    pack.unfinished.set(ino, [...pack.unfinished.get(ino) ?? [], one]);
+    this.#unfinished.push(unfinishedName(one));
+  }
+
+  #finish(pack: OpenPack): void {
+    const { agent, file } = this, { ino, dataVersion, dataSeq, size } = file.info;
+    this.#isFinished = true;
+    pack.unfinished.delete(ino);
+    pack.files.push({
+      outcome: outcome(file, "done"),
+      stamp: { dataVersion, dataSeq, size, pieces: this.#pieces },
+      isFirst: file.stamp === null && !this.isChanging,
+      storedBytes: this.#storedBytes,
+      had: [...new Set([...replaceableNames(file.info), ...this.#unfinished])],
+      lastUse: placeAfterCopy(file, agent.clock.now()),
+      begun: this.#begun!,
+      changedAt: millisecondsOf(file.info.ctime),
+      links: file.info.links,
+    });
+  }
+}
+
+function packedFile({ info, paths }: Subject): PackedFile {
+  const { ino, size, mode, uid, gid, mtime, crtime } = info, version = `${info.dataVersion}`;
+  const visible = [...info.xattrs].filter(([name]) => !name.startsWith("scoutfs."));
+  // Sorted, ACLs come before users' attributes, and so are not the ones left out.
+  const xattrs = within(visible.sort(), ([name, value]) => name.length + value.length);
+  const links = within(paths.slice(1), (path) => path.length);
+  return { path: paths[0], links, ino, version, size, mode, uid, gid, mtime, crtime, xattrs };
+}
+
+function within<T>(all: T[], charsOf: (element: T) => number): T[] {
+  let chars = 0;
+  return all.filter((element) => (chars += charsOf(element) + 32) <= MAX_EXTRA_CHARS);
+}

@@ -1,0 +1,59 @@
+/**
+ * Copies imported files from their sources. They have a queue of their own and are copied in turns, so
+ * that what users write never waits behind an import that takes weeks.
+ */
+
+import type { Volume } from "../../../fs/live/volume.ts";
+import type { Agent } from "../agent.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { survey, type Tell } from "../../stored/copies/survey.ts";
+import { awaitsItsImport } from "../../stored/state/origin.ts";
+import { FOREVER, IMPORTED } from "../../stored/state/queues.ts";
+import { isOutdated } from "../../base/env.ts";
+import { Copier } from "./copier.ts";
+
+const LEAST_TURN_MS = 60_000;
+const ALERT = "sources of imports";
+
+/** The lowest number from `seq` on of an import whose files wait. */
+const nextImport = async (volume: Volume, seq: number): Promise<number | null> =>
+  (await IMPORTED.head(volume, FOREVER, { seq, ino: 0 })).at(0)?.seq ?? null;
+
+/**
+ * One turn. Returns whether another should follow at once. `yieldsWhenFull`: it ends early while the data
+ * device is above its watermark, since only the copying of other files can make room.
+ */
+export async function copyImported(
+  agent: Agent,
+  tell: Tell,
+  { yieldsWhenFull }: { yieldsWhenFull: boolean },
+): Promise<boolean> {
+  const { volume, clock, policy, monitor } = agent, began = clock.now();
+  let nr = await nextImport(volume, 0);
+  if (nr === null) {
+    monitor.clear(ALERT);
+    return false;
+  }
+  const copied = monitor.done.copied.files, turnMs = Math.max(policy.settleMs, LEAST_TURN_MS);
+  const isOver = () => Math.abs(clock.now() - began) >= turnMs || isOutdated(agent);
+  let isFull = false, away: string | null = null;
+  await using copier = new Copier(agent, tell, isOver);
+  const mustEnd = () => isOver() || isFull || copier.packs.areAllBlocked;
+  for (; nr !== null && !mustEnd(); nr = await nextImport(volume, nr + 1)) {
+    for await (const entries of IMPORTED.walk(volume, nr, { seq: nr, ino: 0 })) {
+      const committedSeq = await volume.committedSeq(), { files } = await survey(agent, entries);
+      const due = files.filter(({ info }) => awaitsItsImport(info) && info.dataSeq <= committedSeq);
+      await copier.add(due, await Copies.of(agent), committedSeq);
+      const { total, free } = await volume.dataSpace();
+      isFull = yieldsWhenFull && total - free > policy.release.above * total;
+      if (mustEnd() || copier.awaySources.has(nr)) break;
+    }
+    away ??= copier.awaySources.get(nr) ?? null;
+  }
+  const hasMore = isOver() && !isFull;
+  await copier.packs.finish();
+  if (away === null) monitor.clear(ALERT);
+  else monitor.raise(ALERT, `imported files wait: ${away}`);
+  // A turn that has copied nothing would only meet the same trouble again.
+  return hasMore && monitor.done.copied.files > copied;
+}

@@ -1,0 +1,89 @@
+/**
+ * An agent's share of the copying: it claims one job after another, and fills its packs across them.
+ *
+ * Invariant: it judges each file itself, as any copying does. A job only says where to look.
+ */
+
+import type { Agent } from "../agent.ts";
+import { Copier } from "./copier.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { logFailure } from "./copy_pass.ts";
+import { survey } from "../../stored/copies/survey.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { isOutdated } from "../../base/env.ts";
+import type { Folder } from "../nodes/folder.ts";
+import { inodesOf, type Job, jobsFolder, readJob, targetsOf } from "../nodes/jobs.ts";
+import type { Member } from "../nodes/member.ts";
+
+/** The keeper refills the folder faster than this: a pack is not closed for a short gap. */
+const GAP_MS = 150;
+
+export class Mover {
+  readonly #folder: Folder;
+  /** The jobs that it has, oldest first. The number of each is its position for the packs. */
+  #claimed: { name: string; nr: number }[] = [];
+  #count = 0;
+
+  constructor(private readonly agent: Agent, private readonly member: Member) {
+    this.#folder = jobsFolder(agent);
+  }
+
+  /** Works until no job is open. False: its targets fail, and the jobs are better left to others. */
+  async work(): Promise<boolean> {
+    try {
+      const first = await this.#claim();
+      return first === null || await this.#workFrom(first);
+    } finally {
+      this.member.hasJobs = false;
+      await this.#endBefore(Infinity);
+    }
+  }
+
+  async #workFrom(first: Job): Promise<boolean> {
+    const { agent } = this;
+    await using copier = new Copier(agent, logFailure(agent));
+    const { packs } = copier;
+    packs.deviceBytes = (await agent.volume.dataSpace()).total;
+    for (let job: Job | null = first; job !== null;) {
+      packs.position = { seq: this.#claimed.at(-1)!.nr, ino: 0 };
+      await this.#copy(copier, job);
+      packs.position = { seq: this.#count, ino: 0 };
+      if (packs.stampedUpTo === null) break;
+      await this.#endBefore(packs.stampedUpTo.seq);
+      if (isOutdated(agent)) break;
+      job = await this.#claim() ?? await agent.clock.sleep(GAP_MS).then(() => this.#claim());
+    }
+    await packs.finish();
+    return packs.stampedUpTo !== null;
+  }
+
+  async #copy(copier: Copier, job: Job): Promise<void> {
+    const { agent } = this, { files } = await survey(agent, inodesOf(job));
+    const isHere = (name: string) => !(agent.targets.get(name) instanceof ElsewhereTarget);
+    const ours = files.filter((file) =>
+      file.info.dataSeq <= job.seq && file.info.offlineBlocks === 0 &&
+      targetsOf(file) === job.targets && file.verdict!.copies.every(isHere)
+    );
+    await copier.add(ours, await Copies.of(agent), job.seq);
+  }
+
+  async #claim(): Promise<Job | null> {
+    const open = [...await this.#folder.list()].filter(([name]) => !name.includes(".")).sort();
+    for (const [from, ino] of open) {
+      const name = `${from}.${this.member.id}`;
+      if (!await this.#folder.rename(from, name)) continue;
+      this.#claimed.push({ name, nr: this.#count++ });
+      this.member.hasJobs = true;
+      const job = await readJob(this.agent, ino);
+      if (job !== null) return job;
+    }
+    return null;
+  }
+
+  async #endBefore(nr: number): Promise<void> {
+    while (this.#claimed.length > 0 && this.#claimed[0].nr < nr) {
+      await this.#folder.remove(this.#claimed[0].name);
+      this.#claimed.shift();
+    }
+  }
+}

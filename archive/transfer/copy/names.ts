@@ -1,0 +1,121 @@
+/**
+ * How long a name has been without a copy. A new inode under a name that waits for one is that name's
+ * next version, and inherits the time (state/name_notes.ts).
+ *
+ * Invariant: a name's note stays until a file with that name is copied, or none there needs a copy.
+ */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeChange, InodeInfo, Link } from "../../../fs/live/volume.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { LEAST_PAUSE_MS, MAX_PAUSE_MS } from "../../stored/copies/retries.ts";
+import { type Subject, subjectsOf } from "../../stored/copies/survey.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll } from "../../stored/state/inodes.ts";
+import {
+  type HeldName,
+  heldNames,
+  type NameNote,
+  notesOf,
+  noting,
+} from "../../stored/state/name_notes.ts";
+import { NAMED } from "../../stored/state/queues.ts";
+
+/** A file that needs a copy, and since when. */
+export interface Waiting {
+  readonly file: Subject;
+  readonly since: number;
+}
+
+/** The pause grows with the wait, so that the backlog of a target that is away is seldom read. */
+function reviewTime({ clock, policy }: Archive, notes: readonly NameNote[]): number {
+  const now = clock.now(), waited = now - Math.min(now, ...notes.map(({ since }) => since));
+  return now + Math.min(Math.max(policy.settleMs, LEAST_PAUSE_MS, waited), MAX_PAUSE_MS);
+}
+
+export async function noteNames(archive: Archive, waiting: readonly Waiting[]): Promise<void> {
+  if (waiting.length === 0) return;
+  const named = waiting.flatMap(({ file: { info: { ino, links } }, since }) =>
+    links.map(({ parent, name }) => ({ parent, note: { name, ino, since: Math.floor(since) } }))
+  );
+  const byParent = Map.groupBy(named, ({ parent }) => parent), changes: InodeChange[] = [];
+  for (const dir of await archive.volume.describe([...byParent.keys()])) {
+    if (dir instanceof FsError) continue;
+    const notes = new Map(notesOf(dir).map((note) => [note.name, note]));
+    let isChanged = false;
+    for (const { note } of byParent.get(dir.ino)!) {
+      const had = notes.get(note.name);
+      if (had?.ino === null || had?.ino === note.ino) continue;
+      notes.set(note.name, had ? { ...had, ino: null } : note);
+      isChanged = true;
+    }
+    const reviewAt = Math.min(NAMED.timeOf(dir), reviewTime(archive, []));
+    if (isChanged) changes.push(noting(dir, [...notes.values()], reviewAt));
+  }
+  await changeAll(archive.volume, changes);
+}
+
+/** Call it with the names of files that were copied, also of those that were replaced meanwhile. */
+export async function forgetNames(archive: Archive, links: readonly Link[]): Promise<void> {
+  const byParent = Map.groupBy(links, ({ parent }) => parent), changes: InodeChange[] = [];
+  for (const dir of await archive.volume.describe([...byParent.keys()])) {
+    if (dir instanceof FsError) continue;
+    const copied = new Set(byParent.get(dir.ino)!.map(({ name }) => name));
+    const had = notesOf(dir), left = had.filter(({ name }) => !copied.has(name));
+    const reviewAt = Math.min(NAMED.timeOf(dir), reviewTime(archive, []));
+    if (left.length < had.length) changes.push(noting(dir, left, reviewAt));
+  }
+  await changeAll(archive.volume, changes);
+}
+
+/** By inode: the holders that need a copy, and null for those that have just gone or cannot be read. */
+async function needyAmong(archive: Archive, names: readonly HeldName[]) {
+  const inos = names.flatMap(({ holder }) => typeof holder === "number" ? [holder] : []);
+  const needy = new Map<number, Subject | null>();
+  if (inos.length === 0) return needy;
+  const infos = await archive.volume.describe(inos), copies = await Copies.of(archive);
+  for (const [i, info] of infos.entries()) if (info instanceof FsError) needy.set(inos[i], null);
+  const readable = infos.filter((info): info is InodeInfo => !(info instanceof FsError));
+  for (const file of (await subjectsOf(archive, readable)).files) {
+    if (await copies.needsPacking(file)) needy.set(file.info.ino, file);
+  }
+  return needy;
+}
+
+/** Drops the notes that are due and no longer hold, and marks the names that were replaced. */
+export async function reviewNames(archive: Archive, isOver: () => boolean): Promise<void> {
+  const { volume, clock } = archive, due = NAMED.due(volume, clock.now(), MAX_PAUSE_MS);
+  for await (const dirs of heldNames(volume, due)) {
+    const needy = await needyAmong(archive, dirs.flatMap(({ names }) => names));
+    const changes = dirs.flatMap(({ dir, names }) => {
+      const notes = names.flatMap(({ note, holder }) => {
+        if (holder instanceof FsError) return [note];
+        if (holder === null || !needy.has(holder)) return [];
+        return [holder === note.ino ? note : { ...note, ino: null }];
+      });
+      const isSame = notes.length === names.length && notes.some(({ ino }) => ino === null) &&
+        notes.every(({ ino }, i) => ino === names[i].note.ino);
+      return isSame ? [] : [noting(dir, notes, reviewTime(archive, notes))];
+    });
+    await changeAll(volume, changes);
+    if (isOver()) return;
+  }
+}
+
+/**
+ * Of the directories that are queued up to `until`, the files that have inherited a time. `REPLACED`
+ * gives all that the last pass has found.
+ */
+export async function* heirsUpTo(archive: Archive, until: number): AsyncIterable<Waiting[]> {
+  const { volume } = archive;
+  for await (const dirs of heldNames(volume, NAMED.walk(volume, until))) {
+    const replaced = dirs.flatMap(({ names }) => names).filter(({ note, holder }) =>
+      holder !== note.ino
+    );
+    const needy = await needyAmong(archive, replaced);
+    yield replaced.flatMap(({ note: { since }, holder }) => {
+      const file = typeof holder === "number" && needy.get(holder);
+      return file ? [{ file, since }] : [];
+    });
+  }
+}

@@ -1,0 +1,130 @@
+/**
+ * Closed packs on their way to tape, which is fast only if many are written before any is read back.
+ * A pack leaves the spool once it is written, and its files wait in memory until the batch is finished.
+ *
+ * Invariant: no copy on tape is reported before `finish` has read it back.
+ */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Position } from "../../../fs/live/volume.ts";
+import type { StoreBatch } from "../../base/target.ts";
+import type { Agent } from "../agent.ts";
+import type { Stored, Unverified } from "../../stored/copies/destinations.ts";
+import type { PackWriter } from "../../stored/pack/writer.ts";
+import type { PackFacts } from "../../stored/state/pack_records.ts";
+
+/** Bounds the memory that the waiting files take. */
+const MAX_PIECES = 100_000;
+
+/** A pack, with what each of its targets has made of it. */
+export interface StoredPack<Result = Stored> {
+  readonly facts: PackFacts;
+  readonly results: readonly Result[];
+}
+
+/** The `Note` is what the caller needs of a pack afterwards. */
+export class PackBatch<Note> {
+  /** By the name of the target. */
+  readonly #batches = new Map<string, StoreBatch>();
+  readonly #packs: { note: Note; written: Promise<StoredPack<Stored | Unverified>> }[] = [];
+  /** The writes that are under way, with the sizes of their packs. They never reject. */
+  readonly #writing = new Map<Promise<void>, number>();
+  #pieces = 0;
+  #bytes = 0;
+  #hasFailed = false;
+
+  /** `since`: where in an index the caller was when it began the first pack. */
+  constructor(
+    private readonly agent: Agent,
+    public since: Position,
+    private readonly mostBytes: number,
+  ) {}
+
+  static isFor({ targets }: Agent, names: readonly string[]): boolean {
+    return names.some((name) => targets.get(name)!.beginBatch !== undefined);
+  }
+
+  get isDue(): boolean {
+    return this.#hasFailed || this.#pieces >= MAX_PIECES || this.#bytes >= this.mostBytes ||
+      this.#batches.values().some(({ isDue }) => isDue);
+  }
+
+  /** What its packs take of the spool. */
+  get spoolBytes(): number {
+    return this.#writing.values().reduce((sum, bytes) => sum + bytes, 0);
+  }
+
+  /** Resolves when one more pack has left the spool. Call it only while `spoolBytes` is above 0. */
+  nextWritten(): Promise<void> {
+    return Promise.race(this.#writing.keys());
+  }
+
+  /** Returns once the pack is being written. The writer is disposed of when that has ended. */
+  async add(writer: PackWriter, note: Note): Promise<void> {
+    const atOnce = Math.max(...writer.head.targets.map((name) => this.#on(name)?.atOnce ?? 1));
+    while (this.#writing.size >= atOnce) await this.nextWritten();
+    this.#pieces += writer.pieces;
+    this.#bytes += writer.size;
+    const written = this.#write(writer);
+    const ended: Promise<void> = written.then(
+      ({ results }) => results.every((result) => result instanceof FsError),
+      () => true, // The caller of `finish` gets the error.
+    ).then((hasFailed) => {
+      this.#hasFailed ||= hasFailed;
+      this.#writing.delete(ended);
+    });
+    this.#writing.set(ended, writer.size);
+    this.#packs.push({ note, written });
+  }
+
+  #on(name: string): StoreBatch | undefined {
+    const batch = this.#batches.get(name) ?? this.agent.targets.get(name)!.beginBatch?.();
+    if (batch !== undefined) this.#batches.set(name, batch);
+    return batch;
+  }
+
+  async #write(writer: PackWriter): Promise<StoredPack<Stored | Unverified>> {
+    await using _spooled = writer;
+    const { destinations } = this.agent, { pieces, head: { targets } } = writer;
+    const pack = await writer.finish(), { id, size, seal } = pack;
+    const stores = targets.map((name) => {
+      const batch = this.#on(name);
+      return batch ? destinations.append(name, batch, pack) : destinations.store(name, pack);
+    });
+    // All must have ended before the spool's file is closed.
+    await Promise.allSettled(stores);
+    return { facts: { id, size, seal, targets, pieces }, results: await Promise.all(stores) };
+  }
+
+  /** Resolves when no pack is being written any more. */
+  async rest(): Promise<void> {
+    await Promise.all(this.#writing.keys());
+  }
+
+  /**
+   * Reads the packs back, and returns them in the order in which they were added. `stored` throws what
+   * was not a target's failure, such as the spool's.
+   */
+  async finish(): Promise<{ note: Note; stored(): Promise<StoredPack> }[]> {
+    await this.rest();
+    const written = (await Promise.allSettled(this.#packs.map(({ written }) => written)))
+      .flatMap((one) => one.status === "fulfilled" ? [one.value] : []);
+    const verified = new Map<Stored | Unverified, Stored>();
+    const checks = [...this.#batches].map(async ([name, batch]) => {
+      const own = written.flatMap(({ facts, results }) =>
+        results.filter((_, i) => facts.targets[i] === name)
+      ) as (Unverified | FsError)[];
+      const results = await this.agent.destinations.verify(name, batch, own);
+      results.forEach((result, i) => verified.set(own[i], result));
+    });
+    await Promise.allSettled(checks);
+    await Promise.all(checks);
+    return this.#packs.map(({ note, written }) => ({
+      note,
+      stored: () =>
+        written.then(({ facts, results }) => (
+          { facts, results: results.map((result) => verified.get(result) ?? result as Stored) }
+        )),
+    }));
+  }
+}

@@ -1,0 +1,101 @@
+/** Files that the copy cursor has passed and that need a copy after all: by a new name, owner or rule. */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll } from "../../stored/state/inodes.ts";
+import { awaitsItsImport, originNames, originOf } from "../../stored/state/origin.ts";
+import {
+  FOREVER,
+  IMPORTED,
+  isBefore,
+  MOVED,
+  RELEASABLE,
+  TO_COPY,
+} from "../../stored/state/queues.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import type { PackRecord } from "../../stored/state/pack_records.ts";
+import { leftoverNames } from "../../stored/state/stamp.ts";
+import { addTargets, packsToExtend } from "./added_targets.ts";
+import { judgedUpTo } from "./cursor.ts";
+import { hasPlace, notePlaces } from "./moves.ts";
+import { placeForReleasing } from "../space/release.ts";
+import { type Subject, subjectsOf, type Survey, surveyTrees } from "../../stored/copies/survey.ts";
+
+const isQueued = (info: InodeInfo): boolean => TO_COPY.has(info) || awaitsItsImport(info);
+
+export interface RequeueOptions {
+  readonly dryRun?: boolean;
+  /** Whether so many bytes may be read from these packs for the file's new copies. */
+  readonly allows?: (
+    file: Subject,
+    packs: readonly (PackRecord | null)[],
+    bytes: number,
+  ) => boolean;
+}
+
+/** Queues them or their packs, and returns them. Also mends the queue for releasing, and stamps. */
+export async function requeue(
+  archive: Archive,
+  { files, above }: Pick<Survey, "files" | "above">,
+  { dryRun = false, allows = () => true }: RequeueOptions = {},
+): Promise<Subject[]> {
+  const judged = await judgedUpTo(archive), copies = await Copies.of(archive);
+  const changes: InodeChange[] = [], queued: Subject[] = [], now = archive.clock.now();
+  const extended = new Map<PackRecord, readonly string[]>();
+  const queue = async (file: Subject) => {
+    const { info, stamp, verdict } = file;
+    const packs = (await packsToExtend(copies, file))?.filter((pack) =>
+      !verdict!.copies.every((name) => extended.get(pack)?.includes(name))
+    );
+    const read = packs ?? (stamp && info.offlineBlocks > 0 ? await copies.packsOf(stamp) : []);
+    if (!allows(file, read, packs?.reduce((sum, { size }) => sum + size, 0) ?? info.size)) return;
+    if (packs === undefined) changes.push({ ino: info.ino, set: [TO_COPY.entry(0)] });
+    for (const pack of packs ?? []) {
+      extended.set(pack, [...extended.get(pack) ?? [], ...verdict!.copies]);
+    }
+    queued.push(file);
+  };
+  for (const file of files) {
+    const { ino, dataSeq } = file.info;
+    if (!await copies.needsPacking(file)) {
+      const place = file.stamp === null ? null : placeForReleasing(file, now);
+      if (place !== null) changes.push({ ino, set: [RELEASABLE.entry(place)] });
+      const leftovers = file.stamp === null ? [] : leftoverNames(file.info, file.stamp);
+      if (leftovers.length > 0) changes.push({ ino, remove: leftovers });
+      // An imported file that no rule copies needs its source only until it is online.
+      const remove = originOf(file.info) === null ? originNames([...file.info.xattrs.keys()]) : [];
+      if (remove.length > 0) {
+        changes.push({ ino, remove: [...remove, ...IMPORTED.entriesOf(file.info)] });
+      }
+    } else if (isBefore({ seq: dataSeq, ino }, judged) && !isQueued(file.info)) await queue(file);
+  }
+  if (dryRun) return queued;
+  for (const [pack, names] of extended) await addTargets(copies, [pack], names);
+  await notePlaces(archive, above);
+  await changeAll(archive.volume, changes);
+  return queued;
+}
+
+/** For the catalog's walk, which sees every inode that changes. */
+export const requeueChanged = (archive: Archive) => async (infos: InodeInfo[]): Promise<void> => {
+  await notePlaces(archive, infos.filter(hasPlace));
+  await requeue(archive, await subjectsOf(archive, infos));
+};
+
+/** Looks below the directories that were moved. */
+export async function requeueMoved(archive: Archive): Promise<void> {
+  const { volume } = archive;
+  for await (const entries of MOVED.walk(volume, FOREVER)) {
+    const dirs = (await volume.describe([...new Set(entries.map(({ ino }) => ino))]))
+      .flatMap((dir) =>
+        dir instanceof FsError ? [] : [{ ino: dir.ino, remove: MOVED.entriesOf(dir) }]
+      );
+    // A further move then has another meta_seq, and so another entry.
+    await volume.sync();
+    for await (const found of surveyTrees(archive, dirs.map(({ ino }) => ino))) {
+      await requeue(archive, found);
+    }
+    await changeAll(volume, dirs);
+  }
+}

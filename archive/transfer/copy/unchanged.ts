@@ -1,0 +1,222 @@
+/**
+ * Finds the parts of a file that the targets have already: what an interrupted copy has stored, and the
+ * chunks that have not changed since an earlier version.
+ *
+ * Invariants:
+ * - A part is shared only if the file has those bytes and holes now: it is of this very version, or it
+ *   was read and has the checksum.
+ * - The file's last chunk is never shared. So each version has an entry of its own in some manifest.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import type { Range } from "../../../fs/live/volume.ts";
+import { DamageError } from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import type { Hasher } from "../../base/hasher.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import { PackReader } from "../../stored/copies/pack_reader.ts";
+import { nameOf, type Subject } from "../../stored/copies/survey.ts";
+import {
+  type Chunk,
+  chunksOf,
+  type MappedPiece,
+  sliceOf,
+  tableSum,
+} from "../../stored/pack/chunks.ts";
+import { contentsOf, memberOf } from "../../stored/pack/editions.ts";
+import { type ManifestEntry, type Piece, sha256Of } from "../../stored/pack/manifest.ts";
+import { clipped, encodeMap, endOf } from "../../stored/pack/sparse_map.ts";
+import type { Cut } from "../../stored/pack/writer.ts";
+import { stampedPieces, type StampPiece } from "../../stored/state/stamp.ts";
+import { filledFrom } from "../../base/target.ts";
+
+/** A member stays whole on the targets while any of it is shared, so this much of it must be. */
+const LEAST_SHARE = 0.5;
+/** Reading a file may load a cartridge for each pack. So many may hold little of it. */
+const MOST_SMALL_PACKS = 32, SMALL_PACK_BYTES = 256 << 20;
+/** Each piece is an attribute of the file. So many may be slices, or small. */
+const MOST_FRAGMENTS = 1024;
+
+/** The file as it is being copied. */
+export interface OpenSubject extends Subject {
+  /** Where it has data. */
+  readonly dataRanges: () => Promise<readonly Range[]>;
+  readonly read: (cut: Cut) => AsyncIterable<Uint8Array>;
+  /** The most data that a new piece of it may have. */
+  readonly pieceLimit: number;
+}
+
+const rangeOf = ({ offset, bytes }: Piece): Range => ({ offset, length: bytes });
+const byOffset = (a: Piece, b: Piece): number => a.offset - b.offset;
+
+/** Sorted pieces that do not overlap. */
+export async function unchangedPieces(copies: Copies, file: OpenSubject): Promise<Piece[]> {
+  const { info, verdict } = file, stored: StampPiece[] = [];
+  for (const one of stampedPieces(info.xattrs)) {
+    const { table, pack } = one.piece;
+    if (table !== undefined && await copies.serves(pack, verdict!.copies)) stored.push(one);
+  }
+  const isResumed = (one: StampPiece) =>
+    one.isUnfinished === true && one.dataVersion === info.dataVersion &&
+    one.dataSeq === info.dataSeq && one.size === info.size;
+  const resumed: Piece[] = [];
+  for (const piece of stored.filter(isResumed).map(({ piece }) => piece).sort(byOffset)) {
+    // Two processes may have cut the file differently.
+    if (resumed.length === 0 || piece.offset >= endOf(rangeOf(resumed.at(-1)!))) {
+      resumed.push(piece);
+    }
+  }
+  const earlier = stored.filter((one) => !isResumed(one)).map(({ piece }) => piece).sort(byOffset);
+  const shared = await new Comparison(copies, file, resumed).sharedOf(earlier);
+  return [...resumed, ...fewEnough(shared, file.pieceLimit)].sort(byOffset);
+}
+
+/** Unchanged chunks that follow each other. The hasher has got their data. */
+interface Run {
+  readonly first: Piece;
+  end: number;
+  readonly hasher: Hasher;
+}
+
+class Comparison {
+  /** The ranges of the file that have a piece already, sorted. */
+  #taken: Range[];
+  #manifest: { pack: string; entries: readonly ManifestEntry[] } | null = null;
+  #buffer = new Uint8Array(0);
+
+  constructor(
+    private readonly copies: Copies,
+    private readonly file: OpenSubject,
+    resumed: readonly Piece[],
+  ) {
+    this.#taken = resumed.map(rangeOf);
+  }
+
+  async sharedOf(pieces: readonly Piece[]): Promise<Piece[]> {
+    const shared: Piece[] = [];
+    // By pack, so that each manifest is read once.
+    for (const ofPack of Map.groupBy(pieces, ({ pack }) => pack).values()) {
+      for (const ofMember of Map.groupBy(ofPack, contentsOf).values()) {
+        const slices = await this.#unchangedIn(ofMember);
+        shared.push(...slices);
+        this.#taken = [...this.#taken, ...slices.map(rangeOf)].sort((a, b) => a.offset - b.offset);
+      }
+    }
+    return shared;
+  }
+
+  /** `pieces` lie in one member. Returns the runs of their chunks that the file still has. */
+  async #unchangedIn(pieces: readonly Piece[]): Promise<Piece[]> {
+    const member = memberOf(pieces[0]);
+    const found = member.offset < this.file.info.size ? await this.#tableOf(member) : null;
+    if (found === null) return [];
+    const mapped = { piece: member, ranges: found.ranges }, present = await this.file.dataRanges();
+    const chunks = chunksOf(mapped, found.sums).filter((chunk) =>
+      pieces.some(({ offset, bytes }) =>
+        offset <= chunk.piece.offset && chunk.piece.offset < offset + bytes
+      ) && this.#mayBeShared(chunk, present)
+    );
+    return await this.#unchangedRuns(mapped, chunks);
+  }
+
+  /** Returns slices of the member; none if too little of it is unchanged. */
+  async #unchangedRuns(member: MappedPiece, chunks: readonly Chunk[]): Promise<Piece[]> {
+    const { hashers } = this.copies.archive,
+      least = LEAST_SHARE * member.piece.length,
+      slices: Piece[] = [];
+    const endRun = async ({ first: { offset, at }, end, hasher }: Run) => {
+      const { sha256 } = await hasher.finish();
+      slices.push(sliceOf(member, { offset, bytes: end - offset, at, sha256 }).piece);
+    };
+    using cleanup = new DisposableStack();
+    let hoped = dataOf(chunks.map(({ piece }) => piece)), run: Run | undefined;
+    for (const chunk of chunks) {
+      if (hoped < least) break;
+      const { piece } = chunk, data = await this.#read(chunk);
+      if (await hashers.sha256Of(data, piece.link) !== piece.sha256) {
+        hoped -= piece.length;
+        continue;
+      }
+      if (run?.end !== piece.offset) {
+        if (run !== undefined) await endRun(run);
+        const hasher = cleanup.use(hashers.begin({ length: hoped }));
+        run = { first: piece, end: piece.offset, hasher };
+      }
+      run.end += piece.bytes;
+      await run.hasher.update(data);
+    }
+    if (hoped < least) return [];
+    if (run !== undefined) await endRun(run);
+    return slices;
+  }
+
+  /** What the file has in the place of a chunk. It is good until the next call. */
+  async #read({ piece, ranges }: MappedPiece): Promise<Uint8Array> {
+    if (this.#buffer.length < piece.length) this.#buffer = new Uint8Array(piece.length);
+    return await filledFrom(this.file.read({ ...piece, ranges }), this.#buffer);
+  }
+
+  #mayBeShared({ piece, ranges }: MappedPiece, present: readonly Range[]): boolean {
+    const range = rangeOf(piece);
+    return endOf(range) < this.file.info.size && piece.bytes % SM_SIZE === 0 &&
+      clipped(this.#taken, range).length === 0 &&
+      JSON.stringify(merged(clipped(present, range))) === JSON.stringify(merged(ranges));
+  }
+
+  async #tableOf(member: Piece) {
+    const { pack } = member, warn = (e: unknown) => this.#warn(pack, unreadable(e));
+    if (this.#manifest?.pack !== pack) {
+      const entries = await new PackReader(this.copies).entriesOf(pack).catch(warn);
+      this.#manifest = { pack, entries: entries ?? [] };
+    }
+    const entry = this.#manifest.entries.find(({ piece }) =>
+      contentsOf(piece) === contentsOf(member)
+    );
+    if (entry === undefined) return null;
+    const { chunks: sums = [], ranges = [{ offset: 0, length: member.length }] } = entry;
+    const mapSum = member.map && sha256Of(encodeMap(ranges, member.bytes));
+    if (tableSum(sums) === member.table!.sha256 && mapSum === member.map?.sha256) {
+      return { sums, ranges };
+    }
+    this.#warn(member.pack, new DamageError("its manifest does not agree with the file's stamp"));
+    return null;
+  }
+
+  #warn(pack: string, { message }: Error): void {
+    const what = `what ${nameOf(this.file)} has in pack ${pack} is stored again`;
+    this.copies.archive.monitor.log(`warning: ${what}: ${message}`);
+  }
+}
+
+/** Ranges that touch become one, and empty ones go. */
+function merged(ranges: readonly Range[]): [from: number, to: number][] {
+  const all: [number, number][] = [];
+  for (const range of ranges.filter(({ length }) => length > 0)) {
+    if (all.at(-1)?.[1] === range.offset) all.at(-1)![1] = endOf(range);
+    else all.push([range.offset, endOf(range)]);
+  }
+  return all;
+}
+
+const dataOf = (pieces: readonly Piece[]): number => pieces.reduce((n, p) => n + p.length, 0);
+
+/** Past `most` groups, only the larger half of `most` stays, so that this is not needed each time. */
+function largest(groups: readonly Piece[][], most: number): Piece[] {
+  if (groups.length <= most) return groups.flat();
+  return groups.toSorted((a, b) => dataOf(b) - dataOf(a)).slice(0, most / 2).flat();
+}
+
+/** Leaves out the smallest shares if a file would lie in too many packs or pieces. */
+function fewEnough(shared: readonly Piece[], pieceLimit: number): Piece[] {
+  const smallBytes = Math.min(SMALL_PACK_BYTES, pieceLimit / 2);
+  const packs = [...Map.groupBy(shared, ({ pack }) => pack).values()];
+  const pieces = [
+    ...packs.filter((pieces) => dataOf(pieces) >= smallBytes).flat(),
+    ...largest(packs.filter((pieces) => dataOf(pieces) < smallBytes), MOST_SMALL_PACKS),
+  ];
+  const isFragment = ({ length, within }: Piece) => length < Math.max(smallBytes, within!.length);
+  return [
+    ...pieces.filter((piece) => !isFragment(piece)),
+    ...largest(pieces.filter(isFragment).map((piece) => [piece]), MOST_FRAGMENTS),
+  ];
+}

@@ -1,0 +1,87 @@
+/**
+ * The directory that an export writes into, with the staging directory in which its files are built.
+ *
+ * Invariant: the staging directory is private, and was made by this process.
+ */
+
+import { EBUSY } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Stat } from "../../../fs/live/stat.ts";
+import { survivable } from "../../base/errors.ts";
+import { ACCESS_ACL, DEFAULT_ACL } from "../../stored/catalog/record.ts";
+import { isWithin, namesOf } from "../history/paths.ts";
+import { DirectoryHandle } from "./handles.ts";
+
+/** Of a directory that an export has made and not finished. The sticky bit tells it from others. */
+export const UNFINISHED_MODE = 0o1700;
+export const STAGING = ".scoutfs-export";
+
+/** What a new directory has inherited would pass on to its files. */
+export function dropAcls(dir: DirectoryHandle): void {
+  dir.removeXattr(DEFAULT_ACL);
+  dir.removeXattr(ACCESS_ACL);
+}
+
+export class Destination implements Disposable {
+  readonly root: DirectoryHandle;
+  /** Of the root, before the staging directory changed its times. */
+  readonly found: Stat;
+  readonly staging: DirectoryHandle;
+  #last: { path: string; handle: DirectoryHandle } | null = null;
+
+  /** `mode` is for the directory if it has to be made. */
+  constructor(readonly path: string, mode: number) {
+    using opening = new DisposableStack();
+    try {
+      this.root = opening.use(DirectoryHandle.at(path, mode));
+      const busy = new FsError(EBUSY, "another export is writing there");
+      if (!this.root.tryLock()) throw busy;
+      this.found = this.root.stat()!;
+      this.removeStaging();
+      if (!this.root.makeDirectory(STAGING, 0o700)) throw busy;
+      this.staging = opening.use(this.root.directory(STAGING));
+      dropAcls(this.staging);
+    } catch (e) {
+      throw this.named(survivable(e));
+    }
+    opening.move();
+  }
+
+  named({ errno, message }: FsError): FsError {
+    return new FsError(errno, `${this.path}: ${message}`);
+  }
+
+  /** The directory at a path below the root. The handle is good until the next call. */
+  directoryAt(path: string): DirectoryHandle {
+    const last = this.#last;
+    if (path === "") return this.root;
+    if (last?.path === path) return last.handle;
+    const start = last && isWithin(path, last.path) ? last : { path: "", handle: this.root };
+    let { handle } = start;
+    for (const name of namesOf(path).slice(namesOf(start.path).length)) {
+      using _passed = handle === start.handle ? null : handle;
+      handle = handle.directory(name);
+    }
+    last?.handle[Symbol.dispose]();
+    this.#last = { path, handle };
+    return handle;
+  }
+
+  /** With the files that an interrupted export has left in it, whose names are numbers. */
+  removeStaging(): void {
+    if (this.root.stat(STAGING) === null) return;
+    using staging = this.root.directory(STAGING);
+    for (const name of staging.names()) if (/^\d+$/.test(name)) staging.remove(name);
+    this.root.remove(STAGING, { isDirectory: true });
+  }
+
+  [Symbol.dispose](): void {
+    try {
+      this.removeStaging();
+    } catch (e) {
+      // The export has reported why the filesystem fails, and the next one tries again.
+      survivable(e);
+    }
+    for (const handle of [this.#last?.handle, this.staging, this.root]) handle?.[Symbol.dispose]();
+  }
+}

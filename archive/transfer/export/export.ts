@@ -1,0 +1,97 @@
+/** Writes a restore point, or a part of it, as ordinary files or as a tar stream. It needs no volume. */
+
+import type { ReadingEnv } from "../../base/env.ts";
+import { normalized } from "../history/paths.ts";
+import { JOINT } from "../plan/plan.ts";
+import { planPaths } from "../plan/plan_paths.ts";
+import type { RestoreRequest, Tell } from "../history/results.ts";
+import { findSources } from "../../stored/state/sources.ts";
+import { Destination, UNFINISHED_MODE } from "./destination.ts";
+import { filesOf, type Job } from "./job.ts";
+import { Outcomes } from "./outcomes.ts";
+import { PieceReader } from "./piece_reader.ts";
+import { Schedule } from "./schedule.ts";
+import { ChecksumList, type Sink } from "./streams.ts";
+import { TarWriter } from "./tar_writer.ts";
+import { TreeWriter } from "./tree_writer.ts";
+
+export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "thaw"> {
+  /** From the volume's root. None means all. */
+  readonly paths: readonly string[];
+  /** A directory, or what takes a tar stream. Null in a dry run. */
+  readonly to: string | Sink | null;
+  /** Takes a list for `sha256sum -c`. */
+  readonly sums?: Sink | undefined;
+}
+
+export interface ExportResult {
+  /** Of the newest point that was used; null: packs alone. */
+  readonly pointTime: number | null;
+  /** Names of any type that were written, and the size of their files. */
+  readonly exported: number;
+  readonly bytes: number;
+  /** Names that were there already, with the same type, size and mtime. */
+  readonly present: number;
+  /** Unless it is 0, the command fails. */
+  readonly problems: number;
+}
+
+const STEPS_PER_PAUSE = 1024;
+
+/** Tells of each path as `restored`. */
+async function list(job: Job): Promise<void> {
+  const { outcomes } = job;
+  const tell = (path: string) => outcomes.tell({ kind: "restored", path, message: "would export" });
+  for (const dir of job.plan.directories("parents first")) {
+    if (dir.path !== "") {
+      tell(dir.path);
+      outcomes.exportedDirectory();
+    }
+    for (const file of filesOf(job, [dir])) {
+      await job.pause();
+      file.paths.forEach(tell);
+      outcomes.exported(file);
+    }
+  }
+}
+
+/** Into a directory it replaces nothing, and can be run again after an interruption. */
+export async function exportPaths(
+  env: ReadingEnv,
+  request: ExportRequest,
+  listener: Tell,
+): Promise<ExportResult> {
+  const { to } = request, paths = request.paths.length === 0 ? [""] : request.paths.map(normalized);
+  let problems = 0, steps = 0;
+  const tell: Tell = (event) => {
+    if (event.kind !== "restored" && event.kind !== "note") problems++;
+    listener(event);
+  };
+  const sources = await findSources(env, request.from);
+  // Before the planning, which can take hours. Only a whole export has the fields of the root.
+  using destination = typeof to === "string"
+    ? new Destination(to, paths.includes("") ? UNFINISHED_MODE : 0o777)
+    : null;
+  const reading = { env, sources, tell, mayThaw: request.thaw === true && to !== null };
+  using consulted = await planPaths(reading, paths, request);
+  const { inventory: { tables, packs }, result: { plan, pointTime } } = consulted;
+  env.monitor.expected = plan.amount(JOINT);
+
+  const schedule = new Schedule(tables, packs);
+  await using reader = new PieceReader(reading, consulted.inventory, schedule);
+  const outcomes = new Outcomes(env.monitor, tell);
+  const sums = request.sums === undefined ? null : new ChecksumList(request.sums);
+  const pause = () => ++steps % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
+  const job = { env, plan, schedule, reader, outcomes, sums, pause };
+  try {
+    if (destination !== null) await new TreeWriter(job, destination).run();
+    else if (typeof to === "function") {
+      using writer = new TarWriter(job, to);
+      await writer.run();
+    } else await list(job);
+    await sums?.flush();
+  } finally {
+    outcomes.finish();
+  }
+  return { pointTime, ...outcomes.counts, problems };
+}

@@ -1,0 +1,78 @@
+/**
+ * Gives an exported inode its owner, attributes, mode and times.
+ *
+ * Invariant: what cannot be set never widens access. Without its owner a file gets no set-id bits, and
+ * without its group or its ACL only the permissions that admit nobody whom the ACL kept out.
+ */
+
+import { EACCES, EDQUOT, EIO, EPERM, EROFS } from "../../../format/errno.ts";
+import { survivable } from "../../base/errors.ts";
+import { modeWithoutAcl } from "../../stored/catalog/acl_mode.ts";
+import { ACCESS_ACL, DEFAULT_ACL, type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import { isDirectory } from "../../stored/state/inodes.ts";
+import type { Inode } from "./handles.ts";
+import { type Outcomes, portableXattrs } from "./outcomes.ts";
+
+const SET_ID = 0o6000;
+/** For chown(2). */
+const SAME = 2 ** 32 - 1;
+
+export type Fields = Pick<
+  InodeRecord,
+  "mode" | "uid" | "gid" | "atime" | "mtime" | "xattrs" | "target"
+>;
+
+/** No more of a regular file's record than another thread needs. */
+export function fieldsOf(record: InodeRecord): Fields {
+  const { mode, uid, gid, atime, mtime } = record;
+  return { mode, uid, gid, atime, mtime, xattrs: portableXattrs(record) };
+}
+
+/** Whether its ACL gives all but the owner the same rights, so that its group does not matter. */
+const treatsAllAlike = (record: Fields): boolean =>
+  [record.mode, modeWithoutAcl(record)].every((mode) => (mode & 0o77) === (record.mode & 7) * 0o11);
+
+/** What is refused goes to `outcomes`. Only a failure of the filesystem itself is thrown. */
+export function setFields(
+  inode: Inode,
+  record: Fields,
+  path: string,
+  outcomes: Pick<Outcomes, "common">,
+) {
+  const attempt = (what: string, set: () => void, tells = true): boolean => {
+    try {
+      set();
+      return true;
+    } catch (e) {
+      const { errno, message } = survivable(e);
+      if (errno === EIO || errno === EROFS || errno === EDQUOT) throw e;
+      if (!tells) return false;
+      const needsRoot = Deno.uid() !== 0 && (errno === EPERM || errno === EACCES);
+      if (needsRoot) outcomes.common("note", path, `only root can set ${what}`);
+      else outcomes.common("failed", path, `cannot set ${what}: ${message}`);
+      return false;
+    }
+  };
+  let mode = record.mode & 0o7777;
+  // First: a change of owner drops set-id bits and capabilities.
+  const isOwned = attempt("the owner", () => inode.setOwner(record.uid, record.gid));
+  if (!isOwned && !isDirectory(record)) mode &= ~SET_ID;
+  const hasGroup = isOwned || attempt("the owner", () => inode.setOwner(SAME, record.gid), false);
+  // The ACL comes last, since it can take away the permission to set the others.
+  const xattrs = portableXattrs(record).sort(([a], [b]) =>
+    +(a === ACCESS_ACL) - +(b === ACCESS_ACL)
+  );
+  for (const [name, value] of xattrs) {
+    const what = name === ACCESS_ACL || name === DEFAULT_ACL
+      ? "the ACL"
+      : `${/^(user|trusted|security|system)\./.exec(name)?.[0] ?? "other "}* attributes`;
+    const mayWiden = name === ACCESS_ACL && !hasGroup && !treatsAllAlike(record);
+    if (mayWiden) outcomes.common("note", path, "the ACL is left out, since the group is another");
+    const isSet = !mayWiden && attempt(what, () => inode.setXattr(name, value));
+    if (!isSet && name === ACCESS_ACL) mode &= modeWithoutAcl(record);
+  }
+  // Another group would get the rights of its own, whose members would count among the others.
+  if (!hasGroup) mode &= ~0o77 | (mode >> 3 & mode & 7) * 0o11;
+  if (record.target === undefined) attempt("the mode", () => inode.setMode(mode));
+  attempt("the times", () => inode.setTimes(timeOf(record.atime), timeOf(record.mtime)));
+}

@@ -1,0 +1,236 @@
+/**
+ * Open files and directories of the filesystem that an export writes to. Failures are `FsError`s
+ * without a path.
+ *
+ * Invariant: each call takes one name in an open directory, and follows no symbolic link. So nothing
+ * outside the directory that was opened by its path is reached, whatever the names are.
+ */
+
+import { dirname } from "node:path";
+import {
+  EAGAIN,
+  EEXIST,
+  EINVAL,
+  ENODATA,
+  ENOENT,
+  ENOSYS,
+  EOPNOTSUPP,
+  strerror,
+} from "../../../format/errno.ts";
+import * as linux from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { decodeStatx, type Stat, STATX_BYTES, STATX_FIELDS } from "../../../fs/live/stat.ts";
+import type { Time } from "../../../fs/live/volume.ts";
+import {
+  cString,
+  errno,
+  libc,
+  LOCK_EX,
+  LOCK_NB,
+  O_CLOEXEC,
+  O_NONBLOCK,
+} from "../../../fs/sys/libc.ts";
+import { isName } from "../../stored/catalog/record.ts";
+
+const { AT_EMPTY_PATH, AT_REMOVEDIR, AT_SYMLINK_NOFOLLOW, O_DIRECTORY, O_NOFOLLOW } = linux;
+const RENAME_NOREPLACE = 1;
+const EMPTY = cString("");
+
+const { symbols: c } = Deno.dlopen("libc.so.6", {
+  fchmod: { parameters: ["i32", "u32"], result: "i32" },
+  fchmodat: { parameters: ["i32", "buffer", "u32", "i32"], result: "i32" },
+  fchownat: { parameters: ["i32", "buffer", "u32", "u32", "i32"], result: "i32" },
+  fremovexattr: { parameters: ["i32", "buffer"], result: "i32" },
+  fsetxattr: { parameters: ["i32", "buffer", "buffer", "u32", "i32"], result: "i32" },
+  ftruncate: { parameters: ["i32", "i64"], result: "i32" },
+  futimens: { parameters: ["i32", "buffer"], result: "i32" },
+  linkat: { parameters: ["i32", "buffer", "i32", "buffer", "i32"], result: "i32" },
+  lsetxattr: { parameters: ["buffer", "buffer", "buffer", "u32", "i32"], result: "i32" },
+  mkdirat: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  // Older C libraries have `mknodat` only as a macro.
+  syscall: { parameters: ["i64", "i64", "buffer", "i64", "i64"], result: "i32" },
+  openat: { parameters: ["i32", "buffer", "i32", "u32"], result: "i32" },
+  renameat2: { parameters: ["i32", "buffer", "i32", "buffer", "u32"], result: "i32" },
+  statx: { parameters: ["i32", "buffer", "i32", "u32", "buffer"], result: "i32" },
+  symlinkat: { parameters: ["buffer", "i32", "buffer"], result: "i32" },
+  syncfs: { parameters: ["i32"], result: "i32" },
+  unlinkat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+  utimensat: { parameters: ["i32", "buffer", "buffer", "i32"], result: "i32" },
+});
+const SYS_MKNODAT = Deno.build.arch === "aarch64" ? 33n : 259n;
+
+const failure = (code: number): FsError => new FsError(code, strerror(code));
+
+function checked(result: number, ...harmless: number[]): number {
+  if (result < 0 && !harmless.includes(errno())) throw failure(errno());
+  return result;
+}
+
+function nameBytes(name: string): Uint8Array<ArrayBuffer> {
+  if (isName(name)) return cString(name);
+  throw new FsError(EINVAL, "it is not the name of a file");
+}
+
+const clamped = (sec: number): bigint => BigInt(Math.max(-(2 ** 62), Math.min(sec, 2 ** 62)));
+const timespecs = (atime: Time, mtime: Time) =>
+  BigInt64Array.of(clamped(atime.sec), BigInt(atime.nsec), clamped(mtime.sec), BigInt(mtime.nsec));
+
+function makeWithParents(path: string, mode: number): void {
+  const make = () => c.mkdirat(linux.AT_FDCWD, cString(path), mode);
+  if (make() < 0 && errno() === ENOENT && dirname(path) !== path) {
+    makeWithParents(dirname(path), 0o777);
+  }
+  checked(make(), EEXIST);
+}
+
+/** An inode whose fields can be set. */
+export interface Inode {
+  setOwner(uid: number, gid: number): void;
+  setMode(mode: number): void;
+  setXattr(name: string, value: string): void;
+  setTimes(atime: Time, mtime: Time): void;
+}
+
+export class FileHandle implements Inode, Disposable {
+  constructor(public fd: number) {}
+
+  write(data: Uint8Array, offset: number): void {
+    for (let at = 0; at < data.length;) {
+      at += checked(libc.pwrite(this.fd, data.subarray(at), data.length - at, BigInt(offset + at)));
+    }
+  }
+
+  /** Returns how many bytes it has read; 0 at the end. */
+  read(into: Uint8Array, offset: number): number {
+    return checked(libc.pread(this.fd, into, into.length, BigInt(offset)));
+  }
+
+  setSize(size: number): void {
+    checked(c.ftruncate(this.fd, BigInt(size)));
+  }
+
+  setOwner(uid: number, gid: number): void {
+    checked(c.fchownat(this.fd, EMPTY, uid, gid, AT_EMPTY_PATH));
+  }
+
+  setMode(mode: number): void {
+    checked(c.fchmod(this.fd, mode));
+  }
+
+  setXattr(name: string, value: string): void {
+    const bytes = bytesOfText(value);
+    checked(c.fsetxattr(this.fd, cString(name), bytes, bytes.length, 0));
+  }
+
+  removeXattr(name: string): void {
+    checked(c.fremovexattr(this.fd, cString(name)), ENODATA, EOPNOTSUPP);
+  }
+
+  setTimes(atime: Time, mtime: Time): void {
+    checked(c.futimens(this.fd, timespecs(atime, mtime)));
+  }
+
+  /** NFS tells only now that a write has failed. */
+  close(): void {
+    const { fd } = this;
+    this.fd = -1;
+    checked(libc.close(fd));
+  }
+
+  [Symbol.dispose](): void {
+    if (this.fd >= 0) libc.close(this.fd);
+    this.fd = -1;
+  }
+}
+
+export class DirectoryHandle extends FileHandle {
+  /** Makes the directory if there is none. Links in `path` are followed: a user has typed it. */
+  static at(path: string, mode: number): DirectoryHandle {
+    makeWithParents(path, mode);
+    return new DirectoryHandle(checked(libc.open(cString(path), O_DIRECTORY | O_CLOEXEC, 0)));
+  }
+
+  /** Null if nothing has the name. Without a name, of this directory. */
+  stat(name?: string): Stat | null {
+    const bytes = new Uint8Array(STATX_BYTES), path = name === undefined ? EMPTY : nameBytes(name);
+    const result = c.statx(this.fd, path, AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH, STATX_FIELDS, bytes);
+    return checked(result, ENOENT) < 0 ? null : decodeStatx(bytes);
+  }
+
+  /** Only for a directory whose names are UTF-8. */
+  *names(): Generator<string> {
+    for (const { name } of Deno.readDirSync(`/proc/self/fd/${this.fd}`)) yield name;
+  }
+
+  #open(name: string, flags: number): number {
+    return checked(c.openat(this.fd, nameBytes(name), flags | O_NOFOLLOW | O_CLOEXEC, 0o600));
+  }
+
+  directory(name: string): DirectoryHandle {
+    return new DirectoryHandle(this.#open(name, O_DIRECTORY));
+  }
+
+  /** For writing, it is made if there is none. */
+  file(name: string, use: "write" | "read"): FileHandle {
+    const flags = use === "read" ? O_NONBLOCK : linux.O_RDWR | linux.O_CREAT;
+    return new FileHandle(this.#open(name, flags));
+  }
+
+  /** False if something has the name already. */
+  makeDirectory(name: string, mode: number): boolean {
+    return checked(c.mkdirat(this.fd, nameBytes(name), mode), EEXIST) === 0;
+  }
+
+  makeSymlink(name: string, target: string): void {
+    checked(c.symlinkat(cString(target), this.fd, nameBytes(name)));
+  }
+
+  makeSpecial(name: string, mode: number, rdev: number): void {
+    checked(c.syscall(SYS_MKNODAT, BigInt(this.fd), nameBytes(name), BigInt(mode), BigInt(rdev)));
+  }
+
+  /** For what cannot be opened. */
+  entry(name: string): Inode {
+    const { fd } = this, path = nameBytes(name);
+    return {
+      setOwner: (uid, gid) => checked(c.fchownat(fd, path, uid, gid, AT_SYMLINK_NOFOLLOW)),
+      setMode: (mode) => checked(c.fchmodat(fd, path, mode, AT_SYMLINK_NOFOLLOW)),
+      setTimes: (atime, mtime) =>
+        checked(c.utimensat(fd, path, timespecs(atime, mtime), AT_SYMLINK_NOFOLLOW)),
+      setXattr(key, value) {
+        const bytes = bytesOfText(value), link = cString(`/proc/self/fd/${fd}/${name}`);
+        checked(c.lsetxattr(link, cString(key), bytes, bytes.length, 0));
+      },
+    };
+  }
+
+  link(name: string, to: DirectoryHandle, newName: string): void {
+    checked(c.linkat(this.fd, nameBytes(name), to.fd, nameBytes(newName), 0));
+  }
+
+  /** It replaces nothing. */
+  move(name: string, to: DirectoryHandle, newName: string): void {
+    const rename = (flags: number) =>
+      c.renameat2(this.fd, nameBytes(name), to.fd, nameBytes(newName), flags);
+    if (checked(rename(RENAME_NOREPLACE), EINVAL, ENOSYS) === 0) return;
+    // NFS and many FUSE filesystems lack the flag.
+    if (to.stat(newName) !== null) throw failure(EEXIST);
+    checked(rename(0));
+  }
+
+  /** It is no failure if the name is gone. */
+  remove(name: string, { isDirectory = false } = {}): void {
+    checked(c.unlinkat(this.fd, nameBytes(name), isDirectory ? AT_REMOVEDIR : 0), ENOENT);
+  }
+
+  /** False if another process has the lock. A filesystem without locks gives it to all. */
+  tryLock(): boolean {
+    return libc.flock(this.fd, LOCK_EX | LOCK_NB) === 0 || errno() !== EAGAIN;
+  }
+
+  /** Makes all that was written to its filesystem durable. */
+  syncFilesystem(): void {
+    checked(c.syncfs(this.fd));
+  }
+}

@@ -1,0 +1,78 @@
+/** Counts what an export has done, and tells of its problems. */
+
+import type { FsError } from "../../../fs/io/errors.ts";
+import type { Monitor } from "../../base/monitor.ts";
+import { isTargetFailure } from "../../base/errors.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import { bytesOf, type PlannedFile } from "../plan/plan.ts";
+import type { Tell } from "../history/results.ts";
+import { isArchiveXattr, isChanging } from "../../stored/state/stamp.ts";
+
+const paths = (count: number): string => count === 1 ? "1 path" : `${count} paths`;
+
+/** Attributes of the namespace `scoutfs.` mean nothing elsewhere. */
+export const portableXattrs = (
+  { xattrs }: Pick<InodeRecord, "xattrs">,
+): (readonly [string, string])[] => [
+  ...new Map(xattrs.filter(([name]) => !name.startsWith("scoutfs."))),
+];
+
+export class Outcomes {
+  readonly counts = { exported: 0, bytes: 0, present: 0 };
+  /** What can be the same for millions of paths, by its message. */
+  readonly #common = new Map<string, { kind: "note" | "failed"; first: string; count: number }>();
+
+  constructor(private readonly monitor: Monitor, readonly tell: Tell) {}
+
+  /** `names`: how many of its paths were made. Its data counts once. */
+  exported(file: PlannedFile, names = file.paths.length, bytes = bytesOf(file.item)): void {
+    const { item: { record, wanted, pieces }, paths: [path] } = file;
+    this.counts.exported += names;
+    this.counts.bytes += bytes;
+    this.monitor.done.restored.files += names;
+    const outdated = (message: string) => this.tell({ kind: "outdated", path, message });
+    if (wanted) outdated("has earlier contents: the last ones have no copy");
+    if (isChanging(pieces!)) outdated("was copied while it was being changed: check its contents");
+    const isOwn = ([name]: readonly string[]) =>
+      name.startsWith("scoutfs.") && !isArchiveXattr(name);
+    if (record.project !== undefined || record.retention || record.xattrs.some(isOwn)) {
+      this.common("note", path, "projects, retention and `scoutfs.` attributes are left out");
+    }
+  }
+
+  exportedDirectory(): void {
+    this.counts.exported++;
+    this.monitor.done.restored.files++;
+  }
+
+  present(names: number): void {
+    this.counts.present += names;
+    this.monitor.done.restored.files += names;
+  }
+
+  failed({ paths }: Pick<PlannedFile, "paths">, e: FsError): void {
+    const waits = isTargetFailure(e, "cold")
+      ? "not exported: the data is cold; run the export again with --thaw, which is billed"
+      : isTargetFailure(e, "thawing")
+      ? "not exported: the data is being thawed; run the export again later"
+      : null;
+    for (const path of paths) {
+      if (waits !== null) this.common("failed", path, waits);
+      else this.tell({ kind: "failed", path, message: `not exported: ${e.message}` });
+    }
+  }
+
+  /** It is told once, by `finish`, with the number of its paths. */
+  common(kind: "note" | "failed", path: string, message: string): void {
+    const seen = this.#common.get(message);
+    if (seen === undefined) this.#common.set(message, { kind, first: path, count: 1 });
+    else seen.count++;
+  }
+
+  finish(): void {
+    for (const [message, { kind, first, count }] of this.#common) {
+      const others = count === 1 ? "" : ` (the first of ${paths(count)})`;
+      this.tell({ kind, path: first, message: message + others });
+    }
+  }
+}

@@ -1,0 +1,125 @@
+/**
+ * Reads the pieces of a schedule, many of one pack with one request.
+ *
+ * Invariants:
+ * - One request is open at a time, so that one tape drive is enough.
+ * - A copy that cannot be reached is not asked again for each file of its pack.
+ */
+
+import type { Range } from "../../../fs/live/volume.ts";
+import { ColdError, isObstacle, TargetError } from "../../base/errors.ts";
+import { tapesOf } from "../../base/media.ts";
+import { readRange, type Target } from "../../base/target.ts";
+import { Fetcher, type Through, type Via } from "../read/fetch.ts";
+import { ForwardReader } from "../read/forward_reader.ts";
+import type { Fetched, PieceCopy } from "../read/piece.ts";
+import type { Inventory, Reading } from "../history/inventory.ts";
+import { ListedCopies } from "../history/listed_copies.ts";
+import type { Read, Schedule } from "./schedule.ts";
+import { thawOne } from "../read/thaw.ts";
+
+export class PieceReader implements AsyncDisposable {
+  readonly #copies: ListedCopies;
+  #reader: ForwardReader | null = null;
+  /** The pack of the last read, and why its copies cannot be reached, by "TARGET KEY". */
+  #pack = "";
+  readonly #obstacles = new Map<string, unknown>();
+  /** By target and barcode: whether the cartridge is in its library. */
+  readonly #atHand = new Map<string, boolean>();
+
+  constructor(
+    private readonly reading: Reading,
+    inventory: Inventory,
+    private readonly schedule: Schedule,
+  ) {
+    const { env, sources, tell } = reading;
+    const onDamage = (damage: string, isOnlyCopy: boolean) => {
+      if (!isOnlyCopy) {
+        tell({ kind: "note", path: null, message: `${damage}: trying another copy` });
+      }
+    };
+    this.#copies = new ListedCopies(env, sources.archive, (work) => work(inventory), onDamage);
+  }
+
+  /** As `Fetcher.fetch`. */
+  read<T>(read: Read, use: (fetched: Fetched) => Promise<T>): Promise<T> {
+    const forward: Through = async (found, readCopy) => {
+      if (this.#reader?.target !== found.target) await this.#endRequest();
+      // The schedule knows nothing of other packs.
+      if (found.piece.pack !== read.piece.pack) return await readCopy(found);
+      const source = this.#reader ??= new ForwardReader(found.target);
+      source.aheadTo = () => this.schedule.endOfRun(read);
+      try {
+        return await readCopy({ ...found, source });
+      } catch (e) {
+        await this.#endRequest();
+        throw e;
+      }
+    };
+    return this.#fetching(read, (fetcher) => fetcher.fetch(read.piece, use), forward);
+  }
+
+  /** Of a piece without holes it reads nothing, and keeps the open request. */
+  async rangesOf(read: Read): Promise<readonly Range[]> {
+    if (read.piece.map === undefined) return [{ offset: 0, length: read.piece.length }];
+    await this.#endRequest();
+    return await this.#fetching(read, (fetcher) => fetcher.rangesOf(read.piece));
+  }
+
+  /** Throws if the piece's pack is lost, cold or out of its library. It loads no cartridge. */
+  requireAtHand(read: Read): Promise<void> {
+    const probe = async ({ target, key }: PieceCopy) => {
+      if (target.isCold) await readRange(target, key, { offset: 0, length: 1 });
+    };
+    return this.#fetching(read, (fetcher) => fetcher.fromCopies(read.piece, probe));
+  }
+
+  async #fetching<T>({ piece, ino }: Read, work: (by: Fetcher) => Promise<T>, through?: Through) {
+    const { env, mayThaw } = this.reading;
+    env.signal.throwIfAborted();
+    if (this.#pack !== piece.pack) {
+      await this.#endRequest();
+      this.#obstacles.clear();
+      this.#pack = piece.pack;
+    }
+    try {
+      return await work(new Fetcher(env, this.#copies, ino, this.#via, through));
+    } catch (e) {
+      if (!(e instanceof ColdError) || !mayThaw) throw e;
+      const outcome = await thawOne(env, e);
+      for (const { target, key } of e.copies) this.#obstacles.set(`${target} ${key}`, outcome);
+      throw outcome;
+    }
+  }
+
+  readonly #via: Via = async (target, key, _span, read) => {
+    const obstacle = this.#obstacles.size > 0 && this.#obstacles.get(`${target.name} ${key}`);
+    if (obstacle) throw obstacle;
+    try {
+      if (target.media !== undefined) await this.#requireCartridge(target, key);
+      return await read();
+    } catch (e) {
+      if (isObstacle(e)) this.#obstacles.set(`${target.name} ${key}`, e);
+      throw e;
+    }
+  };
+
+  async #requireCartridge(target: Target, key: string): Promise<void> {
+    const tapes = tapesOf(target), barcode = tapes?.placeOf(key)?.barcode;
+    if (barcode === undefined) return;
+    const cartridge = `${target.name} ${barcode}`;
+    if (!this.#atHand.has(cartridge)) this.#atHand.set(cartridge, await tapes!.isAtHand(barcode));
+    if (this.#atHand.get(cartridge)) return;
+    throw new TargetError(target.name, "unavailable", `cartridge ${barcode} is not at hand`);
+  }
+
+  async #endRequest(): Promise<void> {
+    const reader = this.#reader;
+    this.#reader = null;
+    await reader?.[Symbol.asyncDispose]();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#endRequest();
+  }
+}

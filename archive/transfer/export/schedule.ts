@@ -1,0 +1,127 @@
+/**
+ * The order in which an export reads the pieces of its files. It is in the spool, since there can be a
+ * billion.
+ *
+ * Invariant: packs come by cartridge and front to back on each, and a pack's pieces front to back.
+ */
+
+import { tapesOf } from "../../base/media.ts";
+import type { Tables } from "../../base/tables.ts";
+import { memberOf } from "../../stored/pack/editions.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import type { KnownPacks } from "../history/known_packs.ts";
+import type { PlannedFile } from "../plan/plan.ts";
+
+/** One piece of one file. */
+export interface Read {
+  /** Its place in the order, from 1. */
+  readonly id: number;
+  /** The number that `add` gave to the file. */
+  readonly file: number;
+  readonly ino: number;
+  readonly piece: Piece;
+  /** Its file, if that has no other piece. Most have none, and need no row of their own. */
+  readonly whole: PlannedFile | null;
+}
+
+/** Skipping more than this costs more than a new request. */
+const MAX_GAP_BYTES = 16 << 20;
+
+/** Where the reading of a piece begins in its pack: with its map of holes, if it has one. */
+function startOf(piece: Piece): number {
+  if (piece.map === undefined) return piece.at;
+  const { at, map } = memberOf(piece);
+  return at - map!.length;
+}
+
+export class Schedule {
+  #files = 0;
+  #lastPack = "";
+  /** The reads from `first` to `last` follow each other in one pack, up to the byte `end`. */
+  #run = { first: 0, last: 0, end: 0 };
+
+  constructor(private readonly tables: Tables, private readonly packs: KnownPacks) {
+    tables.define(`
+      CREATE TABLE export_files (id INTEGER PRIMARY KEY, unread INT, file TEXT);
+      CREATE TABLE export_packs (pack TEXT PRIMARY KEY, cartridge TEXT, position INT) WITHOUT ROWID;
+      CREATE TABLE export_pieces (id INTEGER PRIMARY KEY, file INT, ino INT, nr INT, pack TEXT,
+        start INT, end INT, piece TEXT, whole TEXT);
+      CREATE TABLE export_reads (id INTEGER PRIMARY KEY, piece INT, pack TEXT, start INT, end INT)`);
+  }
+
+  /** The file has at least one piece. */
+  add(file: PlannedFile): void {
+    const { tables } = this,
+      pieces = file.item.pieces!,
+      id = ++this.#files,
+      text = JSON.stringify(file);
+    const isWhole = pieces.length === 1;
+    if (!isWhole) tables.run("INSERT INTO export_files VALUES (?, ?, ?)", id, pieces.length, text);
+    for (const [nr, piece] of pieces.entries()) {
+      const { pack, at, length } = piece,
+        texts = isWhole ? [null, text] : [JSON.stringify(piece), null];
+      const row = [id, file.item.record.ino, nr, pack, startOf(piece), at + length, ...texts];
+      tables.run("INSERT INTO export_pieces VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)", ...row);
+      if (pack !== this.#lastPack) this.#addPack(this.#lastPack = pack);
+    }
+  }
+
+  /** By its first copy on tape. Even if that is not read first, the others may turn out to be cold. */
+  #addPack(pack: string): void {
+    const places = this.packs.get(pack).locations.values().flatMap(({ target, key }) => {
+      const place = tapesOf(target)?.placeOf(key);
+      return place ? [[`${target.name} ${place.barcode}`, place.file]] : [];
+    });
+    const [place = [null, null]] = places;
+    this.tables.run("INSERT OR IGNORE INTO export_packs VALUES (?, ?, ?)", pack, ...place);
+  }
+
+  /**
+   * Call it once, after all files were added. By `file`, the further pieces of a file follow its first
+   * one, wherever they lie.
+   */
+  *reads(by: "pack" | "file"): Generator<Read> {
+    const lead = by === "pack" ? "own.id" : "own.id - own.nr";
+    this.tables.define(`
+      INSERT INTO export_reads SELECT NULL, own.id, own.pack, own.start, own.end
+      FROM export_pieces AS own
+        JOIN export_pieces AS lead ON lead.id = ${lead}
+        JOIN export_packs AS place ON place.pack = lead.pack
+      ORDER BY place.cartridge, place.position, lead.pack, lead.start, own.id`);
+    const sql = `SELECT read.id, file, ino, own.piece, whole FROM export_reads AS read
+      JOIN export_pieces AS own ON own.id = read.piece WHERE true`;
+    type Row = { file: number; ino: number; piece: string; whole: string | null };
+    for (const { id, file, ino, ...row } of this.tables.paged<Row>(sql, "read.id")) {
+      const whole: PlannedFile | null = row.whole === null ? null : JSON.parse(row.whole);
+      const piece: Piece = whole === null ? JSON.parse(row.piece) : whole.item.pieces![0];
+      yield { id, file, ino, piece, whole };
+    }
+  }
+
+  /** The byte up to which one request can serve this read and those that follow it. */
+  endOfRun({ id }: Read): number {
+    if (this.#run.first <= id && id <= this.#run.last) return this.#run.end;
+    const sql = `SELECT own.id AS last, own.end FROM export_reads AS own
+        LEFT JOIN export_reads AS next ON next.id = own.id + 1
+      WHERE own.id >= ? AND (next.pack IS NOT own.pack
+        OR next.start NOT BETWEEN own.end AND own.end + ${MAX_GAP_BYTES})
+      ORDER BY own.id LIMIT 1`;
+    this.#run = { first: id, ...this.tables.one<{ last: number; end: number }>(sql, id)! };
+    return this.#run.end;
+  }
+
+  fileOf({ file, whole }: Read): PlannedFile {
+    const sql = "SELECT file FROM export_files WHERE id = ?";
+    return whole ?? JSON.parse(this.tables.one<{ file: string }>(sql, file)!.file);
+  }
+
+  /** How many pieces of the read's file are still to be written. Null: it was given up. */
+  unread({ file, whole }: Read): number | null {
+    const sql = "SELECT unread FROM export_files WHERE id = ?";
+    return whole !== null ? 1 : this.tables.one<{ unread: number | null }>(sql, file)!.unread;
+  }
+
+  setUnread({ file }: Read, pieces: number | null): void {
+    this.tables.run("UPDATE export_files SET unread = ? WHERE id = ?", pieces, file);
+  }
+}

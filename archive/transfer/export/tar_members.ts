@@ -1,0 +1,68 @@
+/** What an exported tar stream says of an inode, in the records that GNU tar and bsdtar both read. */
+
+import * as acls from "../../../format/acl.ts";
+import { S_IFBLK, S_IFCHR, S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT } from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
+import { ACCESS_ACL, DEFAULT_ACL, type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import * as tar from "../../stored/pack/tar.ts";
+import { isDirectory } from "../../stored/state/inodes.ts";
+import { portableXattrs } from "./outcomes.ts";
+
+const TYPES = new Map([
+  [S_IFDIR, tar.TYPE_DIRECTORY],
+  [S_IFLNK, tar.TYPE_SYMLINK],
+  [S_IFCHR, tar.TYPE_CHARACTER],
+  [S_IFBLK, tar.TYPE_BLOCK],
+  [S_IFIFO, tar.TYPE_FIFO],
+]);
+const ACL_KEYS = new Map([[ACCESS_ACL, "SCHILY.acl.access"], [DEFAULT_ACL, "SCHILY.acl.default"]]);
+const TAGS = new Map([
+  [acls.ACL_USER_OBJ, "user"],
+  [acls.ACL_USER, "user"],
+  [acls.ACL_GROUP_OBJ, "group"],
+  [acls.ACL_GROUP, "group"],
+  [acls.ACL_MASK, "mask"],
+  [acls.ACL_OTHER, "other"],
+]);
+
+/** As `getfacl -n` has it. Null for bytes that are no ACL: they go out as an attribute only. */
+function aclText(value: string): string | null {
+  try {
+    return acls.parseAcl(bytesOfText(value))?.map(({ tag, perm, id }) => {
+      const who = tag === acls.ACL_USER || tag === acls.ACL_GROUP ? id : "";
+      const rights = [..."rwx"].map((letter, i) => perm & 4 >> i ? letter : "-").join("");
+      return `${TAGS.get(tag)}:${who}:${rights}`;
+    }).join(",") ?? null;
+  } catch (e) {
+    if (e instanceof acls.AclError) return null;
+    throw e;
+  }
+}
+
+/** A member without data. */
+export function memberOf(path: string, record: InodeRecord): tar.Member {
+  const { mode, uid, gid, rdev = 0 } = record, xattrs = portableXattrs(record);
+  const records = xattrs.flatMap(([name, value]) => {
+    const key = ACL_KEYS.get(name), text = key && aclText(value);
+    return key && text ? [[key, text] as const] : [];
+  });
+  return {
+    path: isDirectory(record) ? `${path || "."}/` : path,
+    type: TYPES.get(mode & S_IFMT),
+    mode,
+    uid,
+    gid,
+    mtime: timeOf(record.mtime),
+    isExact: true,
+    size: 0,
+    linkTo: record.target,
+    device: { major: rdev >>> 8 & 0xfff, minor: rdev & 0xff | rdev >>> 12 & 0xfff00 },
+    xattrs,
+    records,
+  };
+}
+
+/** A further name of the member `first`. Some programs set the fields again, so it has them too. */
+export const hardLinkOf = (path: string, first: tar.Member): tar.Member => (
+  { ...first, path, type: undefined, linkTo: first.path }
+);

@@ -1,0 +1,244 @@
+/**
+ * Writes a plan as one pax tar stream: what has no data, the files in the order of their packs, and last
+ * the directories, so that unpacking the files does not change their times.
+ *
+ * Invariants:
+ * - No byte of a piece goes out before the whole piece has had its checksum.
+ * - A stream in which a file could not be completed has no end, so that every tar refuses it.
+ */
+
+import { createHash, type Hash } from "node:crypto";
+import { S_IFMT, S_IFSOCK } from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Range } from "../../../fs/live/volume.ts";
+import type { Spool, SpoolFile } from "../../base/env.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { endOf } from "../../stored/pack/sparse_map.ts";
+import {
+  headerOf,
+  type Member,
+  paddingOf,
+  TAR_BLOCK,
+  TYPE_DIRECTORY,
+} from "../../stored/pack/tar.ts";
+import { placerOf } from "../read/piece.ts";
+import type { PlannedFile } from "../plan/plan.ts";
+import { isFile } from "../../stored/state/inodes.ts";
+import { filesOf, type Job, knownChecksum } from "./job.ts";
+import type { Read } from "./schedule.ts";
+import { BufferedSink, type Sink } from "./streams.ts";
+import { hardLinkOf, memberOf } from "./tar_members.ts";
+
+const MEMORY_BYTES = 8 << 20;
+const ZEROS = new Uint8Array(1 << 20), NOTHING = new Uint8Array(0);
+
+/** Bytes that cannot go out yet: the first in memory, the rest in the spool. */
+class Waiting implements Disposable {
+  size = 0;
+  readonly #memory = new Uint8Array(MEMORY_BYTES);
+  #file: SpoolFile | null = null;
+
+  constructor(private readonly spool: Spool) {}
+
+  async add(bytes: Uint8Array): Promise<void> {
+    const head = bytes.subarray(0, Math.max(0, MEMORY_BYTES - this.size));
+    if (head.length > 0) this.#memory.set(head, this.size);
+    if (head.length < bytes.length) {
+      this.#file ??= this.spool.create();
+      await this.#file.write(bytes.subarray(head.length), this.size + head.length - MEMORY_BYTES);
+    }
+    this.size += bytes.length;
+  }
+
+  /** It can be done only once. */
+  async sendTo(sink: Sink): Promise<void> {
+    for (let at = 0; at < this.size; at += MEMORY_BYTES) {
+      const part = this.#memory.subarray(0, this.size - at);
+      if (at > 0) await this.#file!.read(part, at - MEMORY_BYTES);
+      await sink(part);
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#file?.[Symbol.dispose]();
+  }
+}
+
+/** The SHA-256 of a file whose data comes in order, with its holes as zeros. */
+class FileHash {
+  readonly #hash: Hash = createHash("sha256");
+  #position = 0;
+
+  constructor(private readonly pause: Job["pause"]) {}
+
+  async add(part: Uint8Array, offset: number): Promise<void> {
+    for (; this.#position < offset; this.#position += ZEROS.length) {
+      this.#hash.update(ZEROS.subarray(0, offset - this.#position));
+      await this.pause();
+    }
+    this.#hash.update(part);
+    this.#position = offset + part.length;
+  }
+
+  async finish(size: number): Promise<string> {
+    await this.add(NOTHING, size);
+    return this.#hash.digest("hex");
+  }
+}
+
+export class TarWriter implements Disposable {
+  readonly #out: BufferedSink;
+  readonly #data: Waiting;
+  readonly #map: Waiting;
+
+  constructor(private readonly job: Job, sink: Sink) {
+    this.#out = new BufferedSink(sink);
+    this.#data = new Waiting(job.env.spool);
+    this.#map = new Waiting(job.env.spool);
+  }
+
+  async run(): Promise<void> {
+    const { job } = this, { plan, schedule, outcomes } = job;
+    for (const file of filesOf(job)) {
+      await job.pause();
+      if (file.item.pieces!.length > 0) schedule.add(file);
+      else await this.#addWithoutData(file);
+    }
+    const reads = schedule.reads("file");
+    for (const first of reads) {
+      await job.pause();
+      const file = schedule.fileOf(first);
+      await this.#addFile(file, [
+        first,
+        ...file.item.pieces!.slice(1).map(() => reads.next().value),
+      ]);
+    }
+    for (const { path, item } of plan.directories("children first")) {
+      await job.pause();
+      if (item !== null) await this.#out.write(headerOf(memberOf(path, item.record)));
+      else if (path !== "") await this.#addUnknownDirectory(path);
+      if (path !== "") outcomes.exportedDirectory();
+    }
+    await this.#out.write(ZEROS.subarray(0, 2 * TAR_BLOCK));
+    await this.#out.flush();
+  }
+
+  #addUnknownDirectory(path: string): Promise<void> {
+    const { outcomes, env: { clock } } = this.job;
+    const mtime = { sec: Math.floor(clock.now() / 1000), nsec: 0 };
+    outcomes.common("note", path, "its owner is not known: it stays private");
+    const fields = { type: TYPE_DIRECTORY, mode: 0o700, uid: 0, gid: 0, mtime, size: 0 };
+    return this.#out.write(headerOf({ path: `${path}/`, ...fields }));
+  }
+
+  async #addWithoutData(file: PlannedFile): Promise<void> {
+    const { item: { record }, paths: [path] } = file, member = memberOf(path, record);
+    if ((record.mode & S_IFMT) === S_IFSOCK) {
+      return this.job.outcomes.common("note", path, "tar has no sockets: it is left out");
+    }
+    await this.#out.write(headerOf(member));
+    await this.#finish(file, member, knownChecksum(file));
+  }
+
+  /** `reads` are those of all its pieces. */
+  async #addFile(file: PlannedFile, reads: readonly Read[]): Promise<void> {
+    const { sums, outcomes, pause } = this.job, { item: { record }, paths: [path] } = file;
+    const member = memberOf(path, record), known = knownChecksum(file);
+    const hash = sums !== null && known === null ? new FileHash(pause) : null;
+    const isSparse = reads.some(({ piece }) => piece.map !== undefined);
+    let ranges: readonly Range[], mapHead: Uint8Array = NOTHING;
+    this.#map.size = 0;
+    try {
+      if (reads.length > 1) await this.#requireAtHand(reads);
+      ranges = await this.#fetch(reads[0]);
+      if (isSparse) mapHead = await this.#gatherMap(reads, ranges, record.size);
+    } catch (e) {
+      return outcomes.failed(file, unreadable(e));
+    }
+    const mapBytes = mapHead.length + this.#map.size;
+    const size = reads.reduce(
+      (sum, { piece }) => sum + piece.length,
+      mapBytes + paddingOf(mapBytes),
+    );
+    await this.#out.write(
+      headerOf({ ...member, size, sparseSize: isSparse ? record.size : undefined }),
+    );
+    await this.#out.write(mapHead);
+    await this.#map.sendTo((bytes) => this.#out.write(bytes));
+    await this.#pad();
+    for (const read of reads) {
+      if (read !== reads[0]) ranges = await this.#fetch(read).catch((e) => this.#breakOff(path, e));
+      const place = placerOf(read.piece, ranges);
+      await this.#data.sendTo(async (bytes) => {
+        for (const [part, offset] of hash ? place(bytes) : []) await hash!.add(part, offset);
+        await this.#out.write(bytes);
+      });
+    }
+    await this.#pad();
+    await this.#finish(file, member, known ?? await hash?.finish(record.size) ?? null);
+  }
+
+  /** All are asked, so that the file waits for all of its thaws at once. */
+  async #requireAtHand(reads: readonly Read[]): Promise<void> {
+    let failure: FsError | undefined;
+    for (const read of reads) {
+      await this.job.reader.requireAtHand(read).catch((e) => failure ??= unreadable(e));
+    }
+    if (failure !== undefined) throw failure;
+  }
+
+  /** Puts the checked data of a piece into `#data`, and returns where in the piece it belongs. */
+  #fetch(read: Read): Promise<readonly Range[]> {
+    return this.job.reader.read(read, async ({ ranges, data }) => {
+      this.#data.size = 0;
+      for await (const chunk of data) {
+        await this.#data.add(chunk);
+        this.job.env.monitor.done.restored.bytes += chunk.length;
+      }
+      return ranges;
+    });
+  }
+
+  /** Puts the lines of the whole file's sparse map into `#map`, and returns the line before them. */
+  async #gatherMap(reads: readonly Read[], first: readonly Range[], size: number) {
+    let count = 0, end = 0;
+    const add = (ranges: readonly Range[]) => {
+      count += ranges.length;
+      if (ranges.length > 0) end = endOf(ranges.at(-1)!);
+      return this.#map.add(bytesOfText(ranges.map((r) => `${r.offset}\n${r.length}\n`).join("")));
+    };
+    for (const [i, read] of reads.entries()) {
+      const { piece } = read, ranges = i === 0 ? first : await this.job.reader.rangesOf(read);
+      await add(ranges.map(({ offset, length }) => ({ offset: piece.offset + offset, length })));
+    }
+    // An empty range tells GNU tar of a last hole.
+    if (end < size) await add([{ offset: size, length: 0 }]);
+    return bytesOfText(`${count}\n`);
+  }
+
+  async #breakOff(path: string, thrown: unknown): Promise<never> {
+    const { errno, message } = unreadable(thrown);
+    await this.#out.flush();
+    const advice = "the tar stream breaks off in this file; --to exports all the others";
+    throw new FsError(errno, `${path}: ${message}: ${advice}`);
+  }
+
+  #pad(): Promise<void> {
+    return this.#out.write(ZEROS.subarray(0, paddingOf(this.#out.size)));
+  }
+
+  async #finish(file: PlannedFile, member: Member, checksum: string | null): Promise<void> {
+    const { outcomes, sums } = this.job;
+    for (const path of file.paths.slice(1)) {
+      await this.#out.write(headerOf(hardLinkOf(path, member)));
+    }
+    if (isFile(file.item.record)) await sums?.add(file.paths, checksum!);
+    outcomes.exported(file);
+  }
+
+  [Symbol.dispose](): void {
+    this.#data[Symbol.dispose]();
+    this.#map[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,319 @@
+/**
+ * Writes a plan as ordinary files: first the directories, then the data pack by pack, and last the
+ * directories' own fields.
+ *
+ * Invariants:
+ * - A file gets its name only when all of its data is written and has had its checksums.
+ * - Nothing that is there is replaced, so an export can be run again.
+ * - A new directory is private until all below it is there.
+ */
+
+import { createHash } from "node:crypto";
+import { EDQUOT, EEXIST, ENOSPC, EROFS } from "../../../format/errno.ts";
+import { S_IFMT } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Stat } from "../../../fs/live/stat.ts";
+import { SpoolError, survivable } from "../../base/errors.ts";
+import { filledFrom } from "../../base/target.ts";
+import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import { placerOf } from "../read/piece.ts";
+import { isWithin, join, nameOf, parentOf } from "../history/paths.ts";
+import type { PlannedDirectory, PlannedFile } from "../plan/plan.ts";
+import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import { type Destination, dropAcls, STAGING, UNFINISHED_MODE } from "./destination.ts";
+import { fieldsOf, setFields } from "./fields.ts";
+import type { FileHandle, Inode } from "./handles.ts";
+import { filesOf, type Job, knownChecksum } from "./job.ts";
+import type { Read } from "./schedule.ts";
+import { SinkError } from "./streams.ts";
+import { SMALL_BYTES, WriteThreads } from "./write_threads.ts";
+
+/** In the staging directory, of what is made in one go. The schedule numbers its files from 1. */
+const WITHOUT_DATA = "0";
+const HASH_BYTES = 4 << 20;
+const OWNER_ALL = 0o700;
+
+/** Filesystems keep times to different precisions. */
+const hasMtime = ({ mtime }: Stat, { mtime: [sec, nsec] }: InodeRecord): boolean =>
+  mtime.sec === sec && (mtime.nsec === 0 || Math.abs(mtime.nsec - nsec) < 1000);
+
+const isSame = (stat: Stat, record: InodeRecord): boolean =>
+  (stat.mode & S_IFMT) === (record.mode & S_IFMT) && hasMtime(stat, record) &&
+  (!isFile(record) || stat.size === record.size);
+
+const isUnfinished = ({ mode, uid }: Stat, { uid: stagingUid }: Stat): boolean =>
+  (mode & 0o1777) === UNFINISHED_MODE && uid === stagingUid;
+
+const isSmall = ({ whole, piece }: Read): boolean =>
+  whole !== null && piece.map === undefined && piece.length <= SMALL_BYTES;
+
+export class TreeWriter {
+  /** Its owner is whom the filesystem takes this process for. */
+  readonly #stagingStat: Stat;
+  /** Whether this run has made all directories below the root, so that no name in them is taken. */
+  #hasMadeAll = false;
+  /** Directories whose name leads to something else, which must not get their files. */
+  readonly #refused = new Set<string>();
+  #listed: { dir: string; names: Set<string> } | null = null;
+  readonly #buffer = new Uint8Array(HASH_BYTES);
+
+  constructor(private readonly job: Job, private readonly to: Destination) {
+    this.#stagingStat = to.staging.stat()!;
+  }
+
+  async run(): Promise<void> {
+    const { job, to } = this, { plan, schedule } = job;
+    let belowRoot = -1;
+    for (const dir of plan.directories("parents first")) {
+      await this.#attempt([dir.path], () => this.#beginDirectory(dir));
+      belowRoot++;
+    }
+    this.#hasMadeAll = job.outcomes.counts.exported === belowRoot;
+    for (const file of filesOf(job)) await this.#attempt(file.paths, () => this.#begin(file));
+    await using threads = new WriteThreads(to.staging, job.outcomes);
+    for (const read of schedule.reads("pack")) {
+      await (isSmall(read) ? this.#addSmallFile(read, threads) : this.#addPiece(read));
+    }
+    await threads.finish();
+    this.#orEnd(() => to.removeStaging());
+    for (const dir of plan.directories("children first")) {
+      if (dir.isUnfinished) await this.#attempt([dir.path], () => this.#finishDirectory(dir));
+    }
+    this.#orEnd(() => to.root.syncFilesystem());
+  }
+
+  #orEnd(work: () => void): void {
+    try {
+      work();
+    } catch (e) {
+      throw this.to.named(survivable(e));
+    }
+  }
+
+  async #attempt(paths: readonly string[], work: () => void | Promise<void>): Promise<void> {
+    await this.job.pause();
+    try {
+      await work();
+    } catch (e) {
+      this.#fail(paths, e);
+    }
+  }
+
+  /** Reports the failure of one file, unless all others would fail too: then it ends the export. */
+  #fail(paths: readonly string[], thrown: unknown): void {
+    const e = survivable(thrown);
+    if (e instanceof SpoolError || e instanceof SinkError) throw e;
+    if ([ENOSPC, EDQUOT, EROFS].includes(e.errno)) throw this.to.named(e);
+    this.job.outcomes.failed({ paths }, e);
+  }
+
+  #beginDirectory(dir: PlannedDirectory): void {
+    const { to, job: { plan, outcomes } } = this, { path } = dir, name = nameOf(path);
+    if (path === "") return this.#useExisting(dir, to.found, to.root);
+    const parent = this.#parentOf(path);
+    if (parent.makeDirectory(name, UNFINISHED_MODE)) {
+      dropAcls(to.directoryAt(path));
+      outcomes.exportedDirectory();
+      return plan.setDirectory(dir, null, true);
+    }
+    const stat = parent.stat(name);
+    if (stat === null || !isDirectory(stat) || this.#isOfTwin(path)) {
+      this.#refused.add(path);
+      throw new FsError(EEXIST, "something else has its name");
+    }
+    outcomes.present(1);
+    this.#useExisting(dir, stat, parent.entry(name));
+  }
+
+  /** A directory that no export has made keeps its fields. */
+  #useExisting(dir: PlannedDirectory, stat: Stat, inode: Inode): void {
+    // An earlier export has finished it, and may have left files for later.
+    const isExported = dir.item !== null && hasMtime(stat, dir.item.record);
+    const isClosed = Deno.uid() !== 0 && (stat.mode & OWNER_ALL) !== OWNER_ALL;
+    if (isExported && isClosed) inode.setMode(UNFINISHED_MODE);
+    this.job.plan.setDirectory(dir, null, isExported || isUnfinished(stat, this.#stagingStat));
+  }
+
+  #finishDirectory({ path, item }: PlannedDirectory): void {
+    const { outcomes } = this.job, dir = this.to.directoryAt(path);
+    if (item === null) {
+      if (path !== "") outcomes.common("note", path, "its owner is not known: it stays private");
+      return dir.setMode(OWNER_ALL);
+    }
+    const { record } = item;
+    if (!isUnfinished(dir.stat()!, this.#stagingStat)) {
+      return dir.setTimes(timeOf(record.atime), timeOf(record.mtime));
+    }
+    dropAcls(dir);
+    setFields(dir, record, path, outcomes);
+  }
+
+  #parentOf(path: string) {
+    if (isWithin(path, STAGING)) throw new FsError(EEXIST, `the export itself needs ${STAGING}`);
+    for (let dir = path; this.#refused.size > 0 && (dir = parentOf(dir)) !== "";) {
+      if (this.#refused.has(dir)) throw new FsError(EEXIST, `something else has the name ${dir}`);
+    }
+    return this.to.directoryAt(parentOf(path));
+  }
+
+  /** Whether what answers to the path has another name: some filesystems ignore case or Unicode's forms. */
+  #isOfTwin(path: string): boolean {
+    const dir = parentOf(path), parent = this.#parentOf(path), name = nameOf(path);
+    const forms = new Set([
+      name.normalize("NFC"),
+      name.normalize("NFD"),
+      name.replace(/[. ]+$/, ""),
+    ]);
+    const twin = [name.toUpperCase(), name.toLowerCase(), ...forms].find((one) =>
+      one && one !== name
+    );
+    if (twin === undefined || parent.stat(twin) === null) return false;
+    if (this.#listed?.dir !== dir) this.#listed = { dir, names: new Set(parent.names()) };
+    const { names } = this.#listed;
+    // Such a filesystem may also change the form of a name that has no twin.
+    const isOwn = (form: string) =>
+      names.has(form) && this.job.plan.typeAt(join(dir, form)) === null;
+    return !names.has(name) && ![...forms].some(isOwn);
+  }
+
+  /** Deals with the names that are taken. If no name has the file yet, it is made or scheduled. */
+  async #begin(planned: PlannedFile): Promise<void> {
+    const { outcomes, schedule } = this.job, { item } = planned;
+    const free: string[] = [], same: string[] = [];
+    for (const path of planned.paths) {
+      try {
+        const isFree = this.#hasMadeAll && parentOf(path) !== "";
+        const stat = isFree ? null : this.#parentOf(path).stat(nameOf(path));
+        if (stat === null) free.push(path);
+        else if (isSame(stat, item.record) && !this.#isOfTwin(path)) same.push(path);
+        else outcomes.tell({ kind: "differs", path, message: "something else has its name" });
+      } catch (e) {
+        this.#fail([path], e);
+      }
+    }
+    const file = { item, paths: free };
+    if (same.length > 0) return await this.#complete(file, same);
+    if (free.length === 0) return;
+    if (item.pieces!.length > 0) schedule.add(file);
+    else await this.#makeWithoutData(file);
+  }
+
+  /** Gives a file that is there under the names `same` those that it lacks. */
+  async #complete(file: PlannedFile, same: readonly string[]): Promise<void> {
+    const { to: { staging }, job: { outcomes, sums } } = this, [path] = same;
+    let linked: string[] = [];
+    outcomes.present(same.length);
+    if (file.paths.length > 0) {
+      staging.remove(WITHOUT_DATA);
+      this.#parentOf(path).link(nameOf(path), staging, WITHOUT_DATA);
+      linked = this.#giveNames(WITHOUT_DATA, file.paths);
+    }
+    outcomes.exported({ ...file, paths: same }, linked.length, 0);
+    if (sums === null || !isFile(file.item.record)) return;
+    await this.#attempt(same, async () => {
+      const known = knownChecksum(file);
+      using handle = known === null ? this.#parentOf(path).file(nameOf(path), "read") : null;
+      await sums.add([...same, ...linked], known ?? await this.#checksumOf(handle!));
+    });
+  }
+
+  async #makeWithoutData(file: PlannedFile): Promise<void> {
+    const { staging } = this.to, { record } = file.item, { mode, rdev = 0, target } = record;
+    staging.remove(WITHOUT_DATA);
+    if (isFile(record)) {
+      using handle = staging.file(WITHOUT_DATA, "write");
+      return await this.#finishFile(file, handle, WITHOUT_DATA);
+    }
+    if (target !== undefined) staging.makeSymlink(WITHOUT_DATA, target);
+    else staging.makeSpecial(WITHOUT_DATA, mode & S_IFMT | 0o600, rdev);
+    setFields(staging.entry(WITHOUT_DATA), record, file.paths[0], this.job.outcomes);
+    const paths = this.#giveNames(WITHOUT_DATA, file.paths);
+    if (paths.length > 0) this.job.outcomes.exported({ ...file, paths });
+  }
+
+  async #addSmallFile(read: Read, threads: WriteThreads): Promise<void> {
+    const { env, reader } = this.job, { length: size, sha256 } = read.piece;
+    const file = read.whole!, { paths, item: { record } } = file, name = `${read.file}`;
+    const onEnd = async (failure: FsError | null) => {
+      if (failure === null) return await this.#publish(file, name, sha256);
+      this.#fail(paths, failure);
+      this.to.staging.remove(name);
+    };
+    const buffer = await threads.bufferFor(size);
+    await this.#attempt(paths, async () => {
+      await reader.read(read, ({ data }) => filledFrom(data, buffer));
+      env.monitor.done.restored.bytes += size;
+      threads.add({ name, path: paths[0], size, fields: fieldsOf(record) }, onEnd);
+    });
+  }
+
+  async #addPiece(read: Read): Promise<void> {
+    const { to: { staging }, job: { env, schedule, reader, pause } } = this, name = `${read.file}`;
+    const unread = schedule.unread(read);
+    await pause();
+    // Its other packs are thawed all the same, so that the file waits for all of them at once.
+    if (unread === null) {
+      return await reader.requireAtHand(read).catch((e) => void survivable(e));
+    }
+    try {
+      using handle = staging.file(name, "write");
+      await reader.read(read, async ({ ranges, data }) => {
+        const place = placerOf(read.piece, ranges);
+        for await (const bytes of data) {
+          for (const [part, offset] of place(bytes)) handle.write(part, offset);
+          env.monitor.done.restored.bytes += bytes.length;
+        }
+      });
+      if (unread > 1) {
+        handle.close();
+        return schedule.setUnread(read, unread - 1);
+      }
+      await this.#finishFile(schedule.fileOf(read), handle, name);
+    } catch (e) {
+      schedule.setUnread(read, null);
+      this.#fail(schedule.fileOf(read).paths, e);
+      staging.remove(name);
+    }
+  }
+
+  async #finishFile(file: PlannedFile, handle: FileHandle, name: string): Promise<void> {
+    const { outcomes, sums } = this.job, { record, pieces } = file.item;
+    if (pieces!.at(-1)?.map !== undefined) handle.setSize(record.size);
+    const checksum = sums && (knownChecksum(file) ?? await this.#checksumOf(handle));
+    setFields(handle, record, file.paths[0], outcomes);
+    handle.close();
+    await this.#publish(file, name, checksum);
+  }
+
+  async #publish(file: PlannedFile, name: string, checksum: string | null): Promise<void> {
+    const { outcomes, sums } = this.job, paths = this.#giveNames(name, file.paths);
+    if (paths.length > 0) outcomes.exported({ ...file, paths });
+    await sums?.add(paths, checksum!);
+  }
+
+  /** Takes an inode out of the staging directory. Returns the paths that it has got. */
+  #giveNames(name: string, paths: readonly string[]): string[] {
+    const { staging } = this.to;
+    return paths.filter((path, i) => {
+      const isLast = i === paths.length - 1;
+      try {
+        staging[isLast ? "move" : "link"](name, this.#parentOf(path), nameOf(path));
+        return true;
+      } catch (e) {
+        this.#fail([path], e);
+        if (isLast) staging.remove(name);
+        return false;
+      }
+    });
+  }
+
+  /** The pieces of a file arrive in any order, so it is read once more. */
+  async #checksumOf(handle: FileHandle): Promise<string> {
+    const hash = createHash("sha256"), buffer = this.#buffer;
+    for (let at = 0, count; (count = handle.read(buffer, at)) > 0; at += count) {
+      hash.update(buffer.subarray(0, count));
+      await this.job.pause();
+    }
+    return hash.digest("hex");
+  }
+}

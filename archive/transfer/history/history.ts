@@ -1,0 +1,194 @@
+/**
+ * The points of all targets as one history, as an index of the catalog has them. They are numbered in
+ * their order; a record holds from the point `since` to before the point `until`.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import type { PointHead } from "../../stored/catalog/documents.ts";
+import type { Gap } from "../../stored/catalog/gaps.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import type { CatalogIndex, IndexedPoint } from "../../stored/index/catalog_index.ts";
+import {
+  AliveInodes,
+  type Deletion,
+  type InodeTables,
+  isUnfinished,
+  type Named,
+  type Recorded,
+  type Span,
+  STILL,
+} from "../../stored/index/inodes.ts";
+import type { Findings } from "../../stored/index/update.ts";
+import { namesOf } from "./paths.ts";
+import { Timeline } from "./timeline.ts";
+
+export type Point = IndexedPoint;
+
+/** An inode has a path for a span of points. */
+export interface Holder extends Span {
+  readonly ino: number;
+  /** Null, unless it had another path then: the point by which it or a directory above was renamed. */
+  readonly renamedAt: number | null;
+}
+
+export interface Sighting extends Span {
+  readonly record: InodeRecord;
+}
+
+const overlapOf = (a: Span, b: Span): Span => (
+  { since: Math.max(a.since, b.since), until: Math.min(a.until, b.until) }
+);
+const isSome = ({ since, until }: Span): boolean => since < until;
+const byRecording = (a: Recorded, b: Recorded): number => a.since - b.since || a.line - b.line;
+const newestOf = (all: Recorded[]): InodeRecord => all.sort(byRecording).at(-1)!.record;
+
+/** Gives each time without a holder to the inode that got the path next. */
+function withFormer(holders: readonly Holder[]): Holder[] {
+  let free = 0;
+  return holders.flatMap((holder) => {
+    const former = { ino: holder.ino, since: free, until: holder.since, renamedAt: holder.since };
+    free = Math.max(free, holder.until);
+    return isSome(former) ? [former, holder] : [holder];
+  });
+}
+
+export class History {
+  readonly points: Timeline;
+  /** Why a point that is newer than all of `points` may be missing. */
+  readonly lostEnd: string | null;
+  /** Some of the catalog could not be read, and another try may get it. */
+  readonly hasObstacle: boolean;
+  readonly gaps: readonly Gap[];
+  /** Names and ids, as the newest point has them. */
+  readonly targets: PointHead["targets"];
+  readonly #tables: InodeTables;
+
+  constructor(index: CatalogIndex, { lostEnd, hasObstacle }: Findings) {
+    this.points = new Timeline(index);
+    this.lostEnd = lostEnd;
+    this.hasObstacle = hasObstacle;
+    this.gaps = index.state.gaps;
+    this.targets = index.state.last?.targets ?? [];
+    this.#tables = index.inodes;
+  }
+
+  recordAt(point: Point, ino: number): InodeRecord | null {
+    return this.#tables.recordAt(point, ino)?.record ?? null;
+  }
+
+  /** Those of the points up to `nr`, oldest first. */
+  recordsOf(era: number, ino: number, nr = STILL): InodeRecord[] {
+    const eraNr = this.#numberOf(era);
+    const all = eraNr === undefined ? [] : this.#tables.recordsOf(eraNr, ino);
+    return all.filter(({ since }) => since <= nr).map(({ record }) => record);
+  }
+
+  inodesAt(point: Point): Iterable<number> {
+    return this.#tables.inodesAt(point);
+  }
+
+  /** Whether the inode exists at the newest point of the era. */
+  isAlive({ eraNr }: Point, ino: number): boolean {
+    return new AliveInodes(this.#tables, eraNr).has(ino);
+  }
+
+  /** The names that this point or a later one has deleted, with their last records. */
+  deletedFrom({ nr }: Point): Iterable<Deletion> {
+    return this.#tables.deletedFrom(nr);
+  }
+
+  /** All that has had the name in a directory, during the point's era. */
+  usesOfName({ eraNr }: Point, dir: number, name: string): Named[] {
+    return this.#tables.holdersOf(eraNr, dir, name);
+  }
+
+  /** The last point with an inode that exists at this one. */
+  lastWith({ era, eraNr }: Point, ino: number): Point {
+    const until = this.#tables.endOf(eraNr, ino);
+    return until === STILL ? this.points.eras.get(era)!.last : this.points.at(until - 1)!;
+  }
+
+  highestIno({ eraNr }: Point): number {
+    return this.#tables.highestIno(eraNr);
+  }
+
+  *children(point: Point, dir: number): Generator<[name: string, InodeRecord]> {
+    for (const batch of this.#tables.namesIn(point, dir)) yield* this.winners(point, batch);
+  }
+
+  /** A point is no snapshot: of several records with one name the newest counts. */
+  winners(point: Point, claims: readonly Named[]): [name: string, InodeRecord][] {
+    // One search for many is faster, but passes over all records of each. Directories have the most.
+    const files = claims.length === 1 ? [] : claims.filter(({ kind }) => kind !== "directory");
+    const found = files.length === 0 ? null : this.#tables.recordsOfNamed(point, files);
+    const recorded = ({ ino }: Named) => found?.get(ino) ?? this.#tables.requireAt(point, ino);
+    return [...Map.groupBy(claims, ({ name }) => name)]
+      .map(([name, same]) => [name, newestOf(same.map(recorded))]);
+  }
+
+  /**
+   * What had the path during an era, the earliest first. With `followsRenames` also what had another
+   * path at a time when nothing had this one, and was renamed to it later.
+   */
+  holders(era: number, path: string, { followsRenames = false } = {}): Holder[] {
+    const eraNr = this.#numberOf(era), names = namesOf(path);
+    if (eraNr === undefined) return [];
+    let holders: Holder[] = [{ ino: ROOT_INO, since: 0, until: STILL, renamedAt: null }];
+    for (const [i, name] of names.entries()) {
+      const isLast = i === names.length - 1;
+      holders = holders.flatMap((dir) =>
+        this.#tables.holdersOf(eraNr, dir.ino, name)
+          .filter(({ kind }) => kind === "directory" || kind === "other" && isLast)
+          .map((named) => ({ ...dir, ...overlapOf(named, dir), ino: named.ino }))
+      ).filter(isSome).sort((a, b) => a.since - b.since);
+      if (followsRenames) holders = withFormer(holders);
+    }
+    return holders;
+  }
+
+  /** What has the path at the point, following renames. */
+  recordOfPath(point: Point, path: string): { record: InodeRecord; isFormer: boolean } | null {
+    const claims = this.holders(point.era, path, { followsRenames: true })
+      .filter(({ since, until }) => since <= point.nr && point.nr < until)
+      .filter(({ ino, renamedAt }) =>
+        renamedAt === null && path !== "" || this.#hasFinished(point, ino)
+      );
+    const real = claims.filter(({ renamedAt }) => renamedAt === null), isFormer = real.length === 0;
+    if (claims.length === 0) return null;
+    const records = this.#tables.recordsOfNamed(point, isFormer ? claims : real);
+    return { record: newestOf([...records.values()]), isFormer };
+  }
+
+  /** The path that the record has at the point, by its first name. */
+  pathOf(point: Point, record: InodeRecord): string {
+    const names: string[] = [], passed = new Set<number>();
+    for (let at: InodeRecord | null = record; at?.links.length && !passed.has(at.ino);) {
+      const [parent, name]: readonly [number, string] = at.links[0];
+      passed.add(at.ino);
+      names.unshift(name);
+      at = this.recordAt(point, parent);
+    }
+    return names.join("/");
+  }
+
+  /** The records of `holders`, in the order of recording. */
+  sightings(era: number, path: string, options?: { followsRenames: boolean }): Sighting[] {
+    const first = { since: this.points.first?.nr ?? 0, until: STILL };
+    return this.holders(era, path, options).flatMap((holder) =>
+      this.#tables.recordsOf(this.#numberOf(era)!, holder.ino)
+        .map((found) => ({ found, span: overlapOf(overlapOf(found, holder), first) }))
+        .filter(({ found, span }) => isSome(span) && (path === "" || !isUnfinished(found.record)))
+    ).sort((a, b) => a.span.since - b.span.since || byRecording(a.found, b.found))
+      .map(({ found: { record }, span }) => ({ record, ...span }));
+  }
+
+  /** The index's number of an era that has points. */
+  #numberOf(era: number): number | undefined {
+    return this.points.eras.get(era)?.first.eraNr;
+  }
+
+  #hasFinished(point: Point, ino: number): boolean {
+    const record = this.recordAt(point, ino);
+    return record !== null && (ino === ROOT_INO || !isUnfinished(record));
+  }
+}

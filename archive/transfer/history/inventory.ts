@@ -1,0 +1,275 @@
+/** All that the targets say of an archive, and which contents it has for a file. */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { type InodeRecord, isRecord, timeOf } from "../../stored/catalog/record.ts";
+import type { ReadingEnv } from "../../base/env.ts";
+import { Editions } from "../../stored/copies/editions.ts";
+import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
+import type { Findings } from "../../stored/index/update.ts";
+import { dataKeyOf } from "../../stored/pack/editions.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { isFile, millisecondsOf } from "../../stored/state/inodes.ts";
+import { newestStamp, type Stamp, stampedPieces } from "../../stored/state/stamp.ts";
+import { History, type Point } from "./history.ts";
+import { KnownPacks } from "./known_packs.ts";
+import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
+import type { Tell } from "./results.ts";
+import type { Sources } from "../../stored/state/sources.ts";
+import { Tables } from "../../base/tables.ts";
+
+/** An inode as it can be restored. */
+export interface Item {
+  readonly record: InodeRecord;
+  /** Null: a file of which no contents have a copy. */
+  readonly pieces: readonly Piece[] | null;
+  /** What it was, if only earlier contents have a copy: its own, or those of a file that had its name. */
+  readonly wanted?: InodeRecord;
+}
+
+const versionOf = (record: InodeRecord): bigint => BigInt(record.version);
+
+/** A record with what a manifest says of a later version. Rights never pass to other contents. */
+function updated(record: InodeRecord, later: InodeRecord): InodeRecord {
+  const { mode, uid, gid, size, version, mtime, ctime } = later;
+  const kept = record.xattrs.filter(([name]) => name.startsWith("scoutfs."));
+  const xattrs = [...new Map([...kept, ...later.xattrs])];
+  return { ...record, mode, uid, gid, size, version, mtime, ctime, xattrs };
+}
+
+/** A record with earlier contents, which get no privileges that they did not have. */
+function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
+  const { size, version, mtime } = earlier;
+  const hadSetId = earlier.uid === record.uid && earlier.gid === record.gid ? earlier.mode : 0;
+  const xattrs = record.xattrs.filter(([name]) => name !== "security.capability");
+  return { ...record, size, version, mtime, xattrs, mode: record.mode & (~0o6000 | hadSetId) };
+}
+
+/**
+ * The entries of manifests that can be of the same file as the record. Inode numbers and versions come
+ * a second time after a snapshot was put back or fsck has made an inode anew; only the times tell then.
+ */
+function belongingTo(record: InodeRecord, all: readonly PackedVersion[]): PackedVersion[] {
+  const hasOtherCrtime = (packed: PackedVersion) =>
+    packed.hasCrtime && `${packed.record.crtime}` !== `${record.crtime}`;
+  const isOwn = (packed: PackedVersion) =>
+    packed.record.version === record.version && `${packed.record.mtime}` === `${record.mtime}` &&
+    !hasOtherCrtime(packed);
+  // A record that was itself made from a manifest has no links, and no time of its last change.
+  const source = record.links.length === 0 ? all.find(isOwn) : undefined;
+  const [created, changed] = [record.crtime, record.ctime].map((t) => millisecondsOf(timeOf(t)));
+  return all.filter((packed) => {
+    if (isOwn(packed)) return true;
+    const isEarlier = versionOf(packed.record) < versionOf(record);
+    if (hasOtherCrtime(packed) && source?.hasCrtime !== false) return false;
+    if (source !== undefined) return isEarlier && packed.time <= source.time;
+    return packed.time >= (isEarlier ? created : changed);
+  });
+}
+
+/** Whether a version in the manifests has the item's version number and checksums. */
+export function isCopyOf(packed: PackedVersion, { record, pieces }: Item): boolean {
+  const contents = new Set(packed.pieces.map(dataKeyOf));
+  return packed.record.version === record.version && pieces!.length > 0 &&
+    pieces!.every((piece) => contents.has(dataKeyOf(piece)));
+}
+
+/** The stamp of the record's contents or of the last before them, among all records of its inode. */
+function lastStampFor(record: InodeRecord, all: readonly InodeRecord[]): Stamp | null {
+  const stampOf = ({ xattrs }: InodeRecord) => newestStamp(new Map(xattrs));
+  const isState = (other: InodeRecord, time: "ctime" | "mtime") =>
+    other.version === record.version && `${other[time]}` === `${record[time]}`;
+  let at = all.findLastIndex((other) =>
+    isState(other, record.links.length > 0 ? "ctime" : "mtime")
+  );
+  // It is newer than all points if it is of the volume, and of another file if it is of a manifest.
+  if (at < 0 && record.links.length === 0) return null;
+  if (at < 0) at = all.length - 1;
+  let last = all.slice(0, at + 1).map(stampOf).findLast((stamp) => stamp !== null) ?? null;
+  for (let next = at + 1; next < all.length; next++) {
+    const [before, after] = [all[next - 1], all[next]], stamp = stampOf(after);
+    if (versionOf(after) < versionOf(before) || `${after.crtime}` !== `${before.crtime}`) break;
+    if (stamp !== null && stamp.dataVersion <= versionOf(record)) last = stamp;
+  }
+  return last;
+}
+
+export interface Reading {
+  readonly env: ReadingEnv;
+  readonly sources: Sources;
+  readonly tell: Tell;
+  readonly mayThaw: boolean;
+}
+
+/** Made by load.ts. */
+export class Inventory implements Disposable {
+  readonly sources: Sources;
+  readonly tables: Tables;
+  readonly packs: KnownPacks;
+  readonly history: History;
+  readonly packed: PackedFiles;
+  /** What is closed with it. */
+  readonly held = new DisposableStack();
+  readonly #editions: Editions;
+
+  constructor(readonly index: CatalogIndex, findings: Findings, reading: Reading) {
+    const { env, sources: { archive }, tell, mayThaw } = reading;
+    this.sources = reading.sources;
+    this.history = new History(index, findings);
+    this.tables = this.held.use(new Tables(env.spool));
+    const packs = this.packs = new KnownPacks(index.packs, this.tables, tell);
+    const manifests = { packs, indexed: index.entries, archive, env, mayThaw, tell };
+    this.packed = new PackedFiles(this.tables, manifests);
+    this.#editions = new Editions(archive, this.tables);
+  }
+
+  [Symbol.dispose](): void {
+    this.held.dispose();
+  }
+
+  /** Adds the manifests of the packs whose records came with these points. */
+  async loadPacksOf(points: Iterable<Point>): Promise<void> {
+    for (const { nr } of points) {
+      await this.packed.loadPacks(this.index.packs.recordedIn(nr).map(({ id }) => id));
+    }
+  }
+
+  /** Adds the manifests that the inode's stamps name, of all versions or of those above `after`. */
+  async loadCopiesOf(era: number, ino: number, after = -1n): Promise<void> {
+    const pieces = this.history.recordsOf(era, ino)
+      .flatMap(({ xattrs }) => stampedPieces(new Map(xattrs)))
+      .filter(({ dataVersion }) => dataVersion > after);
+    const ids = new Set(pieces.map(({ piece }) => piece.pack));
+    for (const id of [...ids]) {
+      await this.packs.locate(id);
+      for (const edition of this.packs.editionsOf(id)) ids.add(edition.id);
+    }
+    await this.packed.loadPacks(ids);
+  }
+
+  /** Newest first. */
+  get eras(): number[] {
+    return [...new Set([...this.history.points.eras.keys(), ...this.packed.eras])].sort((a, b) =>
+      b - a
+    );
+  }
+
+  /** The newest contents with a copy: the record's, earlier ones, or later ones that `accepts`. */
+  async itemOf(
+    era: number,
+    record: InodeRecord,
+    accepts: (later: PackedVersion) => boolean,
+  ): Promise<Item> {
+    if (!isFile(record)) return { record, pieces: [] };
+    let best = await this.#inLatestEditions(this.#stamped(era, record));
+    const isSound = best?.pieces?.every(({ pack }) =>
+      this.packs.get(pack).locations.length > 0 && !this.packs.isBad(pack)
+    );
+    // The same contents may have been copied once more, as after a rename or a change of rules.
+    const isLost = isSound === false && this.packs.isListComplete;
+    if (isLost || best !== null && versionOf(best.record) > versionOf(record)) {
+      await this.loadCopiesOf(era, record.ino);
+    }
+    const packed = await this.#packedVersions(era, record.ino, best);
+    const versions = belongingTo(record, packed), own = versionOf(record);
+    const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
+    let wanted = later.length === 0 ? record : updated(record, later[0].record);
+    for (const version of [...later, ...versions.filter((v) => versionOf(v.record) <= own)]) {
+      // A stamp above the record's version is from before that version went back.
+      const stamped = best === null ? null : versionOf(best.record);
+      const isBetter = stamped === null || stamped > own || versionOf(version.record) > stamped ||
+        !isSound && isCopyOf(version, best!);
+      if (!isBetter) continue;
+      const pieces = await this.#soundPieces(version, versions);
+      if (pieces === null) continue;
+      best = await this.#inLatestEditions({ record: version.record, pieces });
+      // A snapshot that was put back can give other contents this number. They keep their own time.
+      const isTwin = versionOf(version.record) === own && wanted === record &&
+        `${version.record.mtime}` !== `${record.mtime}`;
+      if (isTwin && accepts(version)) wanted = updated(record, version.record);
+      break;
+    }
+    if (best === null) return { record: wanted, pieces: null };
+    const { record: { version, size }, pieces } = best;
+    if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
+    const earlier = packed.find((v) => isCopyOf(v, best))?.record ??
+      [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
+        .find((r) => r.version === version && r.size === size);
+    return { record: reverted(wanted, earlier ?? best.record), pieces, wanted };
+  }
+
+  async #inLatestEditions(item: Item | null): Promise<Item | null> {
+    const pieces: Piece[] = [];
+    for (const piece of item?.pieces ?? []) pieces.push(await this.inLatestEdition(piece));
+    return item && { ...item, pieces };
+  }
+
+  /** Stamps in points go on naming a pack after it was repacked. */
+  async inLatestEdition(piece: Piece): Promise<Piece> {
+    await this.packs.locate(piece.pack);
+    const { packs } = this, own = packs.get(piece.pack), others = packs.otherEditions(own);
+    if (others.length === 0) return piece;
+    const listed = others.filter(({ locations }) => locations.length > 0);
+    const found = await this.#editions.find(piece, listed).catch(unreadable);
+    if (found !== null && !(found instanceof FsError)) return found;
+    const mayBeElsewhere = found !== null || listed.length < others.length && !packs.isListComplete;
+    if (mayBeElsewhere && own.locations.length === 0) packs.stranded.add(own.id);
+    return piece;
+  }
+
+  /** The first pieces of a large file can be in packs of any age. */
+  async #packedVersions(era: number, ino: number, stamped: Item | null): Promise<PackedVersion[]> {
+    await this.packed.loadInode(era, ino);
+    const versions = this.packed.versions(era, ino);
+    const lacksPieces = ({ record, pieces }: PackedVersion) =>
+      record.version !== stamped?.record.version && joined(pieces, record.size) === null;
+    if (!versions.some(lacksPieces)) return versions;
+    await this.loadCopiesOf(era, ino);
+    return this.packed.versions(era, ino);
+  }
+
+  /** By the record's own stamp, or by one that the file got later for the same contents. */
+  #stamped(era: number, record: InodeRecord): Item | null {
+    if (record.size === 0) return { record, pieces: [] };
+    const own = versionOf(record);
+    let stamp = newestStamp(new Map(record.xattrs));
+    if (stamp?.dataVersion !== own || stamp.pieces.some((p) => !this.packs.wasVerified(p.pack))) {
+      stamp = lastStampFor(record, this.history.recordsOf(era, record.ino)) ?? stamp;
+    }
+    if (stamp === null) return null;
+    const mode = record.mode & ~0o6000;
+    const stamped = { ...record, mode, version: `${stamp.dataVersion}`, size: stamp.size };
+    return isRecord(stamped)
+      ? { record: stamped, pieces: stamp.size === 0 ? [] : stamp.pieces }
+      : null;
+  }
+
+  /**
+   * No stamp vouches for these: a pack may be what a failed attempt left. Without a catalog that holds
+   * of all packs, so one is read only if there is a choice; staging checks the sums in any case.
+   */
+  async #soundPieces(
+    version: PackedVersion,
+    all: readonly PackedVersion[],
+  ): Promise<Piece[] | null> {
+    const { size } = version.record, whole = joined(version.pieces, size), sound: Piece[] = [];
+    const hasChoice = all.length > 1 || whole?.length !== version.pieces.length;
+    if (whole === null || this.history.points.newest === undefined && !hasChoice) return whole;
+    // The last entry of a file names packs that may not have been met yet.
+    const ids = version.pieces.map(({ pack }) => pack);
+    await this.packed.loadPacks(ids.filter((id) => !this.packs.wasVerified(id)));
+    for (const piece of version.pieces) {
+      // An entry goes on naming the packs of its file's other pieces after those were repacked.
+      const isSound = await this.packs.isSound(piece.pack) ||
+        piece.table !== undefined &&
+          await this.packs.isSound((await this.inLatestEdition(piece)).pack);
+      if (isSound) sound.push(piece);
+    }
+    if (joined(sound, size) !== null) return joined(sound, size);
+    // One spoilt member must not cost the other files of its pack.
+    for (const piece of version.pieces.filter((piece) => !sound.includes(piece))) {
+      if (await this.packs.hasWhole(await this.inLatestEdition(piece))) sound.push(piece);
+    }
+    return joined(sound, size);
+  }
+}

@@ -1,0 +1,262 @@
+/**
+ * What a restore knows of each pack: from its newest record in the catalog, and from the targets. That is
+ * in the index and the spool, since there can be millions of packs. Memory has only those in use.
+ */
+
+import { firstReadable, unreadable } from "../../base/first_readable.ts";
+import { DamageError } from "../../base/errors.ts";
+import type { Tables } from "../../base/tables.ts";
+import type { Target } from "../../base/target.ts";
+import {
+  cheapestFirst,
+  type CopyLocation,
+  type ListedPack,
+  listingGap,
+  packsOn,
+} from "../../stored/copies/listing.ts";
+import { type IndexedPack, type PackTables, unknownPack } from "../../stored/index/packs.ts";
+import { latestFirst, stemOf } from "../../stored/pack/editions.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { type Copy, type PackFacts, PackRecords } from "../../stored/state/pack_records.ts";
+import type { Source } from "../../stored/state/sources.ts";
+import type { Tell } from "./results.ts";
+import { inThisThread } from "../../base/hasher.ts";
+import { readPieceBack } from "../read/piece.ts";
+import { readBack } from "../../stored/copies/copy_checks.ts";
+
+export interface KnownPack extends ListedPack {
+  /** The first point with its record. */
+  readonly since: number;
+  /** Its record was deleted: it was reclaimed. */
+  readonly isGone: boolean;
+  /** The stamp of some record names it. */
+  readonly isNamed: boolean;
+  /** By the id of the target. */
+  readonly copies: ReadonlyMap<string, Copy>;
+}
+
+/** About 20 MB. */
+const STEMS_IN_MEMORY = 8192;
+const PAGE_ROWS = 1024;
+
+const passes = (check: Promise<unknown>): Promise<boolean> =>
+  check.then(() => true, (e) => e instanceof DamageError ? false : Promise.reject(e));
+
+/** A pack has its `locations` if it is asked for after `locate` or `listAll`. */
+export class KnownPacks {
+  /** Whether every configured target can be listed, so that a pack without locations is on none. */
+  isListComplete = false;
+  /** Whether `listAll` has run. */
+  hasAll = false;
+  /** Packs that are not listed, while a later edition that may have their pieces cannot be read. */
+  readonly stranded = new Set<string>();
+  /** The targets whose listing has not failed. */
+  readonly #targets = new Set<Target>();
+  readonly #byName = new Map<string, Target>();
+  /** By stem. */
+  readonly #editions = new Map<string, KnownPack[]>();
+  /** By stem: the listings that are under way, and some that have ended. */
+  readonly #locating = new Map<string, Promise<void>>();
+  /** Of the packs that had to be read. */
+  readonly #soundness = new Map<string, boolean>();
+  #listedRows = 0;
+
+  constructor(
+    private readonly indexed: PackTables,
+    private readonly tables: Tables,
+    private readonly tell: Tell,
+  ) {
+    tables.define(`
+      CREATE TABLE listed (pack TEXT, nr INT, target TEXT, key TEXT,
+        PRIMARY KEY (pack, nr)) WITHOUT ROWID;
+      CREATE TABLE located (stem TEXT PRIMARY KEY) WITHOUT ROWID;
+      CREATE TABLE facts (pack TEXT PRIMARY KEY, facts TEXT) WITHOUT ROWID`);
+  }
+
+  /** Any id has an answer. */
+  get(id: string): KnownPack {
+    const editions = this.editionsOf(id);
+    let pack = editions.find((one) => one.id === id);
+    if (pack === undefined) editions.push(pack = this.#known(id));
+    return pack;
+  }
+
+  /** The editions of the pack that the catalog or a listing has, in no order. */
+  editionsOf(id: string): KnownPack[] {
+    const stem = stemOf(id), kept = this.#editions.get(stem);
+    if (kept !== undefined) return kept;
+    const editions = this.indexed.editionsOf(id).map((pack) => this.#known(pack.id, pack));
+    const sql = "SELECT * FROM listed WHERE pack > ?1 AND pack < ?1 || 'g' ORDER BY pack, nr";
+    for (const row of this.tables.all<{ pack: string; target: string; key: string }>(sql, stem)) {
+      let pack = editions.find((one) => one.id === row.pack);
+      if (pack === undefined) editions.push(pack = this.#known(row.pack));
+      pack.locations.push({ target: this.#byName.get(row.target)!, key: row.key });
+    }
+    if (this.#editions.size === STEMS_IN_MEMORY) this.#editions.clear();
+    this.#editions.set(stem, editions);
+    return editions;
+  }
+
+  #known(id: string, indexed: IndexedPack = this.indexed.get(id) ?? unknownPack(id)): KnownPack {
+    const { since, copies, isGone, bytes } = indexed,
+      sql = "SELECT facts FROM facts WHERE pack = ?";
+    const facts = indexed.facts ??
+      JSON.parse(this.tables.one<{ facts: string }>(sql, id)?.facts ?? "null");
+    return { id, locations: [], facts, since, isGone, isNamed: bytes > 0, copies: new Map(copies) };
+  }
+
+  /** For what a manifest has told of a pack without a record. */
+  setFacts(facts: PackFacts): void {
+    this.get(facts.id).facts = facts;
+    this.tables.run("REPLACE INTO facts VALUES (?, ?)", facts.id, JSON.stringify(facts));
+  }
+
+  /** The ids of the packs that the catalog has. */
+  indexedIds(): IteratorObject<string> {
+    return this.indexed.all().map(({ id }) => id);
+  }
+
+  /** Batches of the ids of the listed packs that no point before `since` has a record of. */
+  *listedSince(since: number): Generator<string[]> {
+    const sql = `SELECT DISTINCT pack FROM listed WHERE pack > ? ORDER BY pack LIMIT ${PAGE_ROWS}`;
+    for (let after = "";;) {
+      const ids = this.tables.all<{ pack: string }>(sql, after).map(({ pack }) => pack);
+      yield ids.filter((id) => (this.indexed.get(id)?.since ?? Infinity) >= since);
+      if (ids.length < PAGE_ROWS) return;
+      after = ids.at(-1)!;
+    }
+  }
+
+  /** Call it first. `configured`: how many targets there are. */
+  async open(sources: readonly Source[], configured: number): Promise<void> {
+    this.isListComplete = sources.length === configured;
+    for (const { target } of sources) {
+      this.#targets.add(target);
+      this.#byName.set(target.name, target);
+    }
+    await this.#eachTarget(async (target) => {
+      const gap = await listingGap(target);
+      if (gap !== null) this.#tellIncomplete(gap);
+    });
+  }
+
+  /** Finds the copies of the pack and of its other editions, with one request to each target. */
+  async locate(id: string): Promise<void> {
+    if (this.hasAll) return;
+    const stem = stemOf(id);
+    if (!this.#locating.has(stem)) this.#locating.set(stem, this.#locate(id));
+    await this.#locating.get(stem);
+    if (this.#locating.size > STEMS_IN_MEMORY) this.#locating.delete(stem);
+  }
+
+  async #locate(id: string): Promise<void> {
+    const stem = stemOf(id);
+    if (this.tables.one("SELECT 1 FROM located WHERE stem = ?", stem) !== undefined) return;
+    await this.#list(id);
+    this.tables.run("INSERT INTO located VALUES (?)", stem);
+    this.#editions.delete(stem);
+  }
+
+  async listAll(): Promise<void> {
+    if (this.hasAll) return;
+    await Promise.all(this.#locating.values());
+    this.tables.run("DELETE FROM listed");
+    await this.#list();
+    this.#editions.clear();
+    this.hasAll = true;
+  }
+
+  #list(id?: string): Promise<void> {
+    return this.#eachTarget(async (target) => {
+      for await (const [pack, key] of packsOn(target, id)) {
+        const sql = "INSERT INTO listed VALUES (?, ?, ?, ?)";
+        this.tables.run(sql, pack, this.#listedRows++, target.name, key);
+      }
+    });
+  }
+
+  async #eachTarget(work: (target: Target) => Promise<void>): Promise<void> {
+    for (const target of this.#targets) {
+      await work(target).catch((e) => {
+        const { message } = unreadable(e);
+        if (this.#targets.delete(target)) this.#tellIncomplete(message);
+      });
+    }
+  }
+
+  #tellIncomplete(message: string): void {
+    this.isListComplete = false;
+    this.tell({ kind: "damage", path: null, message });
+  }
+
+  wasVerified(id: string): boolean {
+    return this.get(id).copies.values().some((copy) => copy.state === "verified");
+  }
+
+  /** All copies on record were found damaged. */
+  isBad(id: string): boolean {
+    return this.get(id).copies.size > 0 && !this.wasVerified(id);
+  }
+
+  isLater(edition: KnownPack, than: KnownPack): boolean {
+    return edition.facts?.repacked !== undefined &&
+      latestFirst(edition.facts, than.facts ?? than) < 0;
+  }
+
+  /**
+   * The editions to take the pack's pieces from, the best first. Later ones that were verified come
+   * before the pack itself. The others count only if it is on no target: they may be what a failed
+   * attempt left, or what a target had before it went back in time.
+   */
+  otherEditions(own: KnownPack): KnownPack[] {
+    const others = this.editionsOf(own.id).filter(({ id }) => id !== own.id)
+      .sort((a, b) => latestFirst(a.facts ?? a, b.facts ?? b));
+    const later = others.filter((pack) => this.isLater(pack, own) && this.wasVerified(pack.id));
+    if (own.locations.length > 0) return later;
+    const mayServe = (pack: KnownPack) => pack.locations.length > 0 || this.isLater(pack, own);
+    return [...new Set([...later, ...others.filter(mayServe)])];
+  }
+
+  /** False if all copies are damaged. It reads a pack that the agent is not known to have read back. */
+  async isSound(id: string): Promise<boolean> {
+    if (this.wasVerified(id)) return true;
+    const check = async ({ target, key }: CopyLocation) => {
+      // A cold target has checked the sums when it took the pack.
+      if (target.isCold) return;
+      await readBack(target, key, this.get(id).facts!, inThisThread).catch((e: unknown) => {
+        const message = `target ${target.name}: ${key}: ${unreadable(e).message}`;
+        this.tell({ kind: "note", path: null, message });
+        throw e;
+      });
+    };
+    if (!this.#soundness.has(id)) this.#soundness.set(id, await passes(this.read(id, check)));
+    return this.#soundness.get(id)!;
+  }
+
+  /** Whether some copy has the piece right, whatever else of its pack is damaged. */
+  hasWhole(piece: Piece): Promise<boolean> {
+    return passes(this.read(piece.pack, (copy) => readPieceBack({ ...copy, piece }, inThisThread)));
+  }
+
+  /** From the first listed copy that has it right. */
+  read<T>(id: string, read: (copy: CopyLocation) => Promise<T>): Promise<T> {
+    return firstReadable(cheapestFirst(this.get(id).locations), read);
+  }
+
+  /** Adds to the volume's records what they lack. The agent then looks for missing copies. */
+  async writeRecord(archive: Archive, id: string): Promise<void> {
+    const { facts, copies, locations } = this.get(id), isSound = this.#soundness.get(id);
+    const records = new PackRecords(archive);
+    if (facts === null) return;
+    const record = await records.get(id) ?? await records.add(facts);
+    for (const [target, copy] of copies) {
+      if (!record.copies.has(target)) await records.setCopy(record, target, copy);
+    }
+    if (isSound === false) return;
+    for (const name of new Set(locations.map(({ target }) => target.name))) {
+      const isRecorded = record.copies.has(await archive.home.get(`target.${name}`) ?? "");
+      if (!isRecorded && record.targets.includes(name)) await records.setUnread(record, name, true);
+    }
+  }
+}

@@ -1,0 +1,119 @@
+/**
+ * What an earlier volume has left on targets that the volumes after it did not know, as when a
+ * configuration was lost. Their points lack these files, and yet nobody has deleted them.
+ *
+ * Invariant: in doubt a file counts as late. It then comes back, or is named.
+ */
+
+import { S_IFMT } from "../../../format/linux.ts";
+import { dataKeyOf } from "../../stored/pack/editions.ts";
+import { recordPathOf } from "../../stored/state/pack_records.ts";
+import type { Point } from "./history.ts";
+import type { Inventory, Item } from "./inventory.ts";
+import type { Tell } from "./results.ts";
+
+/** Of one era. */
+export class LateHistory {
+  /** The era's last point that a known target has. */
+  readonly #read: Point | undefined;
+  readonly #latePacks = new Map<string, boolean>();
+  readonly hasPoints: boolean;
+
+  /** `targets`: the names of those that no later volume has read. */
+  constructor(
+    private readonly inventory: Inventory,
+    private readonly era: number,
+    readonly targets: readonly string[],
+  ) {
+    const { points } = inventory.history;
+    for (const point of points.ofEra(era)) {
+      if (point.holders.some((name) => !targets.includes(name))) this.#read = point;
+    }
+    this.hasPoints = points.eras.get(era)?.last.nr !== this.#read?.nr;
+  }
+
+  /** Whether the item is newer than what was restored of the era. */
+  has({ record, pieces }: Item): boolean {
+    if (pieces?.length) return pieces.some(({ pack }) => this.#isLate(pack));
+    const known = this.#read && this.inventory.history.recordAt(this.#read, record.ino);
+    return this.hasPoints && (!known || pieces !== null && known.version !== record.version);
+  }
+
+  #isLate(id: string): boolean {
+    if (!this.#latePacks.has(id)) this.#latePacks.set(id, this.#judge(id));
+    return this.#latePacks.get(id)!;
+  }
+
+  #judge(id: string): boolean {
+    const { packs } = this.inventory, { since, locations } = packs.get(id);
+    const late = locations.filter(({ target }) => this.targets.includes(target.name));
+    if (late.length === 0 || since <= (this.#read?.nr ?? 0)) return false;
+    // A restore may have found it by its manifest. But a repair can also have copied it since.
+    const mayBeKnown = late.length < locations.length || !packs.isListComplete;
+    return !mayBeKnown || !this.#wasRestored(id);
+  }
+
+  /** Whether a later volume had the pack's record while it had all that it knew of. */
+  #wasRestored(id: string): boolean {
+    const { history, history: { points } } = this.inventory;
+    return points.eras.entries().some(([era, { first, last }]) =>
+      era > this.era &&
+      history.holders(era, recordPathOf(id)).some(({ since, until }) =>
+        points.from(Math.max(since, first.nr), Math.min(until - 1, last.nr))
+          .some(({ partial }) => !partial)
+      )
+    );
+  }
+}
+
+/** The targets that no point after the era accounts for. None if all such points are partial. */
+function unknownAfter({ history, sources }: Inventory, era: number): string[] {
+  const ids = new Map(history.targets);
+  let unknown = sources.usable, hasWhole = false;
+  for (const { partial, holders, targetIds } of history.points.after(era)) {
+    if (partial) continue;
+    // Only in a kept index, and a restore of everything does not use that.
+    if (targetIds === undefined) return [];
+    hasWhole = true;
+    unknown = unknown.filter(({ target: { name }, labelling: { label } }) =>
+      !holders.includes(name) && !targetIds.includes(label?.target ?? ids.get(name) ?? "")
+    );
+    if (unknown.length === 0) break;
+  }
+  return hasWhole ? unknown.map(({ target }) => target.name) : [];
+}
+
+/** Finds each era's once, however many paths are planned. */
+export class LateHistories {
+  readonly #byEra = new Map<number, LateHistory | null>();
+
+  constructor(private readonly inventory: Inventory, private readonly tell: Tell) {}
+
+  of(era: number): LateHistory | null {
+    if (!this.#byEra.has(era)) this.#byEra.set(era, this.#find(era));
+    return this.#byEra.get(era)!;
+  }
+
+  #find(era: number): LateHistory | null {
+    const targets = unknownAfter(this.inventory, era);
+    if (targets.length === 0) return null;
+    const late = new LateHistory(this.inventory, era, targets);
+    if (late.hasPoints) {
+      const what = `restore points of an earlier volume are only on ${targets.join(" and ")}`;
+      const outcome =
+        "their new files and contents count, but not their renames, rights or deletions";
+      this.tell({
+        kind: "note",
+        path: null,
+        message: `${what}, and were never restored: ${outcome}`,
+      });
+    }
+    return late;
+  }
+}
+
+const contentsKeyOf = ({ record: { mode, target, rdev }, pieces }: Item): string =>
+  JSON.stringify([mode & S_IFMT, target, rdev, pieces?.map(dataKeyOf)]);
+
+export const haveSameContents = (a: Item, b: Item): boolean =>
+  contentsKeyOf(a) === contentsKeyOf(b);

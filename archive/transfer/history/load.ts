@@ -1,0 +1,181 @@
+/**
+ * Gets an `Inventory`: from the index that this host keeps, or from a replay of the points themselves.
+ *
+ * Invariants:
+ * - The kept index answers only if all points can be read whole. Otherwise a replay uses what is left.
+ * - Whatever can lead to a removal takes a replay: a lost stamp, and the restore of a whole volume.
+ */
+
+import type { FsError } from "../../../fs/io/errors.ts";
+import { DamageError, SpoolError, survivable, TargetError } from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { isId } from "../../base/json.ts";
+import { BASES, slotsIn } from "../../stored/catalog/shelf.ts";
+import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
+import { IndexError } from "../../base/database.ts";
+import { newPacks } from "../../stored/index/new_packs.ts";
+import { KeptIndex, replay } from "../../stored/index/open.ts";
+import type { Findings } from "../../stored/index/update.ts";
+import { Chain } from "../../stored/points/chain.ts";
+import { Condemned } from "../../stored/state/condemned.ts";
+import { type Archive, Home } from "../../stored/state/home.ts";
+import type { Sources } from "../../stored/state/sources.ts";
+import type { Point } from "./history.ts";
+import { Inventory, type Reading } from "./inventory.ts";
+import type { RestoreEvent, Tell } from "./results.ts";
+
+/** Listing a pack costs about as much as auditing so many inodes. */
+const INODES_PER_PACK = 10;
+
+const listsAll = () => Promise.resolve(null);
+
+/** Of all targets that answer. */
+async function basesOf({ usable }: Sources): Promise<Set<string>> {
+  const keys = new Set<string>();
+  for (const { target } of usable) {
+    const slots = await slotsIn(target, BASES).catch((e) => unreadable(e) && []);
+    for (const { key } of slots) keys.add(`${target.name} ${key}`);
+  }
+  return keys;
+}
+
+/** `unrecorded`: the packs that no point may have. Null if only the targets' listings can tell. */
+async function inventoryOf(
+  index: CatalogIndex,
+  findings: Findings,
+  reading: Reading,
+  unrecorded: (newest: Point | undefined) => Promise<string[] | null>,
+): Promise<Inventory> {
+  const { env, sources, tell } = reading;
+  for (const { message } of [...sources.unusable, ...findings.failures]) {
+    tell({ kind: "note", path: null, message });
+  }
+  using loading = new DisposableStack();
+  const inventory = loading.use(new Inventory(index, findings, reading));
+  const { packs, packed, history } = inventory, ids = await unrecorded(history.points.newest);
+  await packs.open(sources.usable, env.targets.size);
+  if (ids === null) await packed.loadSince(Infinity);
+  else await packed.loadPacks(ids.filter((id) => packs.get(id).since === Infinity));
+  for (const which of ["new", "tried"] as const) {
+    await packed.loadPacks(index.packs.unread(which).map(({ id }) => id));
+  }
+  loading.move();
+  return inventory;
+}
+
+/** It reads all points, and lists all packs. */
+export async function replayedInventory(reading: Reading): Promise<Inventory> {
+  const { env, sources } = reading;
+  for (let bases = await basesOf(sources);;) {
+    using loading = new DisposableStack();
+    const { index, findings } = loading.use(await replay(env, sources)), before = bases;
+    // Points that were merged meanwhile may have been removed before they were read.
+    const isFlawed = findings.failures.length > 0 || index.points().some(({ damage }) => damage);
+    if (isFlawed && !(bases = before.union(await basesOf(sources))).isSubsetOf(before)) continue;
+    const inventory = await inventoryOf(index, findings, reading, listsAll);
+    inventory.held.use(loading.move());
+    return inventory;
+  }
+}
+
+/** Whether the volume has written the newest point, and by a version that queues new packs. */
+async function isOwnNewest(archive: Archive, newest: Point | undefined) {
+  if (newest === undefined || newest.partial || !newest.tellsDeletions) return false;
+  for (const name of newest.holders) {
+    if (await Chain.tipOf(archive, name) === newest.id) return true;
+  }
+  return false;
+}
+
+/** New packs, and those that reclaiming has marked, which include all that it found without a record. */
+async function unrecordedCandidates({ volume, home }: Archive): Promise<string[]> {
+  const queued = (await Array.fromAsync(newPacks(volume))).flat();
+  const marked = await new Condemned({ volume, home }).list("condemned");
+  return [...queued, ...marked].map(({ id }) => id).filter(isId);
+}
+
+/**
+ * A snapshot that was put back before a further point was written looks current, and yet does not know
+ * the last packs. So the targets are listed for as long as that is cheap.
+ */
+async function indexedInventory(kept: KeptIndex, reading: Reading): Promise<Inventory> {
+  const { env, sources } = reading, { volume } = env, home = volume && await Home.find(volume);
+  const archive = volume && home ? { ...env, volume, home, id: sources.archive } : null;
+  // First, since a pack leaves the queue once a point has it.
+  // If the volume cannot tell them, the targets are listed.
+  const candidates = archive &&
+    await unrecordedCandidates(archive).catch((e) => survivable(e) && null);
+  if (kept.index.state.last === null) {
+    env.monitor.log(
+      "building this host's index of the catalog; if interrupted, it resumes next time",
+    );
+  }
+  const findings = await kept.update(sources);
+  const isCheap = !kept.index.packs.hasMoreThan(env.policy.audit.cheapInodes / INODES_PER_PACK);
+  if (archive === null || isCheap || findings.lostEnd !== null) {
+    return await inventoryOf(kept.index, findings, reading, listsAll);
+  }
+  const unrecorded = async (newest: Point | undefined) =>
+    await isOwnNewest(archive, newest) ? candidates : null;
+  return await inventoryOf(kept.index, findings, reading, unrecorded);
+}
+
+/** What `use` gave, and the inventory, which is open until this is disposed of. */
+export interface Consulted<T> extends Disposable {
+  readonly inventory: Inventory;
+  readonly result: T;
+}
+
+type Use<T> = (inventory: Inventory, tell: Tell) => Promise<T>;
+
+/** Null if the kept index cannot answer. */
+async function consultKept<T>(reading: Reading, use: Use<T>): Promise<Consulted<T> | null> {
+  const { env, sources } = reading;
+  using opening = new DisposableStack();
+  const kept = opening.use(new KeptIndex(env, sources.archive));
+  let isUpToDate = false;
+  try {
+    return await kept.repairing(async () => {
+      // Held back, since the index may yet turn out to be damaged.
+      let held: RestoreEvent[] | null = [];
+      const tell: Tell = (event) => held === null ? reading.tell(event) : void held.push(event);
+      using attempt = new DisposableStack();
+      isUpToDate = false;
+      const inventory = attempt.use(await indexedInventory(kept, { ...reading, tell }));
+      isUpToDate = true;
+      const result = await use(inventory, tell), events = held;
+      held = null;
+      for (const event of events) tell(event);
+      opening.use(attempt.move());
+      const opened = opening.move();
+      return { inventory, result, [Symbol.dispose]: () => opened.dispose() };
+    });
+  } catch (e) {
+    const isOfPoints = e instanceof DamageError || e instanceof TargetError;
+    if (!(e instanceof IndexError) && (isUpToDate || !isOfPoints && !(e instanceof SpoolError))) {
+      throw e;
+    }
+    // The replay tells of the damage itself.
+    if (!isOfPoints) {
+      env.monitor.log(`warning: ${(e as FsError).message}: the whole catalog is read instead`);
+    }
+    return null;
+  }
+}
+
+/**
+ * Calls `use`, which may be called again, and must do nothing but read and tell. `replays`: the kept
+ * index is left out.
+ */
+export async function consult<T>(
+  reading: Reading,
+  { replays }: { replays: boolean },
+  use: Use<T>,
+): Promise<Consulted<T>> {
+  const consulted = replays ? null : await consultKept(reading, use);
+  if (consulted !== null) return consulted;
+  using opening = new DisposableStack();
+  const inventory = opening.use(await replayedInventory(reading));
+  const result = await use(inventory, reading.tell), opened = opening.move();
+  return { inventory, result, [Symbol.dispose]: () => opened.dispose() };
+}

@@ -1,0 +1,70 @@
+/**
+ * The version before a file that has no copy: what had its name earlier, as before a save by rename.
+ *
+ * Invariant: it comes back with its own owner and rights, and only into the directory that it was in. So
+ * nobody gets to read contents by making a file with their name.
+ */
+
+import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import { isFile, millisecondsOf } from "../../stored/state/inodes.ts";
+import type { Point } from "./history.ts";
+import type { Inventory, Item } from "./inventory.ts";
+import type { PackedVersion } from "./packed_files.ts";
+
+/** A name of a file at a point. */
+export interface FileName {
+  readonly point: Point;
+  readonly record: InodeRecord;
+  readonly parent: number;
+  readonly name: string;
+  readonly path: string;
+}
+
+interface Predecessor {
+  /** When it was last known to have the name. */
+  readonly time: number;
+  readonly record: () => InodeRecord | null;
+}
+
+/** The last of them first. A file that came and went between two points is only in a manifest. */
+async function predecessorsOf(
+  { history, packed }: Inventory,
+  { point, record: { ino: own }, parent, name, path }: FileName,
+  isOfName: (version: PackedVersion) => boolean,
+): Promise<Predecessor[]> {
+  const found = new Map<number, Predecessor>();
+  const uses = history.usesOfName(point, parent, name).sort((a, b) => a.since - b.since);
+  for (const { ino, since, until, kind } of uses) {
+    if (since > point.nr || kind !== "other") continue;
+    const last = history.points.at(Math.min(until - 1, point.nr))!;
+    found.set(ino, { time: last.time, record: () => history.recordAt(last, ino) });
+  }
+  for (const ino of await packed.inodesAt(point.era, path)) {
+    const version = packed.versions(point.era, ino).find(isOfName), recorded = found.get(ino);
+    if (version === undefined) continue;
+    const time = Math.max(version.time, recorded?.time ?? 0);
+    found.set(ino, { time, record: recorded?.record ?? (() => version.record) });
+  }
+  found.delete(own);
+  return [...found.values()].sort((a, b) => b.time - a.time);
+}
+
+/** The last file with a copy that had the name, to stand in for the one that has it. */
+export async function versionBefore(inventory: Inventory, file: FileName): Promise<Item | null> {
+  const { history, packs } = inventory, { point, parent, path } = file;
+  const dir = history.recordAt(point, parent);
+  if (dir === null) return null;
+  const isOfName = ({ time, paths }: PackedVersion) =>
+    time >= millisecondsOf(timeOf(dir.crtime)) && time <= point.time && paths.includes(path);
+  for (const predecessor of await predecessorsOf(inventory, file, isOfName)) {
+    const record = predecessor.record();
+    if (record === null || !isFile(record)) continue;
+    const item = await inventory.itemOf(point.era, record, isOfName);
+    // What only expired points needed may have been reclaimed.
+    const isStored = item.pieces?.every(({ pack }) =>
+      packs.get(pack).locations.length > 0 || !packs.isListComplete
+    );
+    if (isStored) return { ...item, wanted: file.record };
+  }
+  return null;
+}

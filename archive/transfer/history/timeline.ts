@@ -1,0 +1,88 @@
+/**
+ * The restore points that an index has, in their order. An archive can have tens of thousands, so each
+ * is read only when it is asked for.
+ *
+ * Invariant: the points have consecutive numbers, and those of one era follow each other.
+ */
+
+import type { CatalogIndex, IndexedPoint } from "../../stored/index/catalog_index.ts";
+
+interface Era {
+  readonly first: IndexedPoint;
+  readonly last: IndexedPoint;
+}
+
+const PAGE_ROWS = 256;
+
+export class Timeline {
+  readonly first: IndexedPoint | undefined;
+  readonly newest: IndexedPoint | undefined;
+  /** The eras that have points, oldest first. */
+  readonly eras: ReadonlyMap<number, Era>;
+  readonly #read = new Map<number, IndexedPoint>();
+  readonly #firstNr: number;
+  readonly #lastNr: number;
+
+  constructor(private readonly index: CatalogIndex) {
+    this.#firstNr = index.state.firstNr;
+    this.#lastNr = index.state.last?.nr ?? 0;
+    this.first = this.at(this.#firstNr);
+    this.newest = this.at(this.#lastNr);
+    const eras = new Map<number, Era>();
+    for (let first = this.first; first !== undefined;) {
+      const last = this.#lastOfEra(first);
+      eras.set(first.era, { first, last });
+      first = this.at(last.nr + 1);
+    }
+    this.eras = eras;
+  }
+
+  /** The first point stands for those that were merged into it. */
+  at(wanted: number): IndexedPoint | undefined {
+    const nr = Math.max(wanted, this.#firstNr);
+    if (nr > this.#lastNr) return undefined;
+    if (!this.#read.has(nr)) this.#read.set(nr, this.index.points(nr, nr)[0]);
+    return this.#read.get(nr);
+  }
+
+  /** The points from the number `nr` on. */
+  *from(nr = this.#firstNr, lastNr = this.#lastNr): Generator<IndexedPoint> {
+    for (; nr <= lastNr; nr += PAGE_ROWS) {
+      yield* this.index.points(nr, Math.min(lastNr, nr + PAGE_ROWS - 1));
+    }
+  }
+
+  /** The points of an era, or those of them behind the number `after`. */
+  *ofEra(era: number, after = 0): Generator<IndexedPoint> {
+    const found = this.eras.get(era);
+    if (found !== undefined) yield* this.from(Math.max(found.first.nr, after + 1), found.last.nr);
+  }
+
+  /** The last point of the eras before this one. */
+  lastBefore(era: number): IndexedPoint | undefined {
+    return [...this.eras.values()].findLast(({ last }) => last.era < era)?.last;
+  }
+
+  /** The points of the eras after this one. */
+  *after(era: number): Generator<IndexedPoint> {
+    const next = this.eras.values().find(({ first }) => first.era > era);
+    if (next !== undefined) yield* this.from(next.first.nr);
+  }
+
+  /** Why records may be missing. A kept index takes no damaged point. */
+  damages(): Set<string> {
+    if (this.index.db.isKept) return new Set();
+    return new Set(this.from().flatMap(({ damage }) => damage === null ? [] : [damage]));
+  }
+
+  #lastOfEra(first: IndexedPoint): IndexedPoint {
+    if (this.newest!.era === first.era) return this.newest!;
+    let inside = first.nr, beyond = this.#lastNr;
+    while (beyond - inside > 1) {
+      const middle = Math.floor((inside + beyond) / 2);
+      if (this.at(middle)!.era === first.era) inside = middle;
+      else beyond = middle;
+    }
+    return this.at(inside)!;
+  }
+}

@@ -1,0 +1,112 @@
+/** What the archive has of one path. */
+
+import { gapText } from "../../stored/catalog/gaps.ts";
+import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import type { TimeZone } from "../../base/policy/times.ts";
+import { isDirectory, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
+import { isChanging } from "../../stored/state/stamp.ts";
+import type { Inventory } from "./inventory.ts";
+import { consult } from "./load.ts";
+import { normalized } from "./paths.ts";
+import type { Tell, Version } from "./results.ts";
+import { findSources } from "../../stored/state/sources.ts";
+
+interface Found extends Pick<Version, "time" | "until"> {
+  readonly record: InodeRecord;
+}
+
+function typeOf(record: InodeRecord): Version["type"] {
+  if (isFile(record)) return "file";
+  return isDirectory(record) ? "directory" : record.target === undefined ? "special" : "symlink";
+}
+
+/** The same for an inode and for what a restore makes of it. */
+const contentsOf = (record: InodeRecord): string =>
+  JSON.stringify([
+    typeOf(record),
+    record.mtime,
+    record.target,
+    isFile(record) && record.size && [record.size, record.version],
+  ]);
+
+async function foundIn(
+  { history, packed }: Inventory,
+  era: number,
+  path: string,
+): Promise<Found[]> {
+  const { points } = history, successor = points.after(era).find((point) => !point.partial);
+  const sightings = history.sightings(era, path, { followsRenames: true });
+  const found: Found[] = sightings.map(({ record, since, until }) => ({
+    record,
+    time: points.at(since)!.time,
+    until: (points.at(until) ?? successor)?.time ?? null,
+  }));
+  const recorded = new Set(found.map(({ record }) => `${record.ino} ${record.version}`));
+  const byInode = Map.groupBy(found.slice(), ({ record }) => record.ino);
+  for (const ino of byInode.keys()) await packed.loadInode(era, ino);
+  for (const ino of new Set([...await packed.inodesAt(era, path), ...byInode.keys()])) {
+    for (const { record, time, paths } of packed.versions(era, ino)) {
+      // It may have been copied under the path that the file had before a rename.
+      const isOfPath = paths.includes(path) ||
+        byInode.get(ino)?.some((other) =>
+          other.time < time && time <= (other.until ?? Infinity) &&
+          `${other.record.crtime}` === `${record.crtime}`
+        );
+      if (!isOfPath || recorded.has(`${ino} ${record.version}`)) continue;
+      const next = points.from().find((point) => point.time >= time);
+      found.push({ record, time, until: next?.time ?? null });
+    }
+  }
+  return found.sort((a, b) => a.time - b.time);
+}
+
+async function versionsIn(inventory: Inventory, path: string, zone: TimeZone, tell: Tell) {
+  const versions: Version[] = [];
+  for (const message of inventory.history.points.damages()) {
+    tell({ kind: "damage", path: null, message });
+    await inventory.packed.loadSince(0);
+  }
+  let lastContents = "";
+  for (const era of inventory.eras.toReversed()) {
+    for (const { record, time, until } of await foundIn(inventory, era, path)) {
+      const last = versions.at(-1), follows = last !== undefined && (last.until ?? time) >= time;
+      const isSame = follows && contentsOf(record) === lastContents;
+      if (follows) versions[versions.length - 1] = { ...last, until: isSame ? until : time };
+      if (isSame) continue;
+      lastContents = contentsOf(record);
+      const { pieces, wanted } = await inventory.itemOf(era, record, () => false);
+      const restorable = pieces !== null && wanted === undefined, { size, uid } = record;
+      const packs = restorable ? [...new Set(pieces.map(({ pack }) => pack))] : [];
+      const mtime = millisecondsOf(timeOf(record.mtime));
+      const type = typeOf(record), mark = restorable && isChanging(pieces) && { changing: true };
+      versions.push({ time, until, type, size, mtime, uid, restorable, packs, ...mark });
+    }
+  }
+  const { history } = inventory;
+  const renames = inventory.eras.flatMap((era) => history.holders(era, path))
+    .map(({ since }) => history.points.at(since)!.time);
+  const times = versions.flatMap(({ time, until }) => [time, until ?? Infinity]).concat(renames);
+  for (const gap of history.gaps) {
+    if (!times.some((time) => gap.from < time && time <= gap.to)) continue;
+    const message = `${gapText(gap, zone)}: what changed then is listed too late, or not at all`;
+    tell({ kind: "note", path: null, message });
+  }
+  return versions;
+}
+
+/** Oldest first. A change of owner, mode or attributes alone makes no new version. */
+export async function versionsOf(
+  env: ArchiveEnv,
+  given: string,
+  tell: Tell = () => {},
+): Promise<Version[]> {
+  const path = normalized(given);
+  const reading = { env, sources: await findSources(env), tell, mayThaw: false };
+  using consulted = await consult(
+    reading,
+    { replays: false },
+    (inventory, tell) => versionsIn(inventory, path, env.zone, tell),
+  );
+  return consulted.result;
+}

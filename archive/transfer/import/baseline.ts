@@ -1,0 +1,174 @@
+/**
+ * The *baseline* of an imported inode: what its source had when it was last taken over
+ * (docs/spec/archive-format.md). With it a repeated import tells a change of the source from one in the
+ * volume, as a three-way merge does.
+ *
+ * Invariant: it counts only for its own import and under its own names. So nothing that a user has made,
+ * linked or moved there is replaced or deleted.
+ */
+
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { S_IFMT } from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { SourceEntry } from "../../base/import_source.ts";
+import { parseJson } from "../../base/json.ts";
+import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
+import { sha256Of } from "../../stored/pack/manifest.ts";
+import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+
+const BASELINE = `${LOCAL_PREFIX}imported`;
+/** Of a file's names. Further ones are never replaced or deleted. */
+const MOST_NAMES = 2000;
+const ACL = /^system\.posix_acl_(access|default)$/, ATTRIBUTE = /^(user|trusted|security)\./;
+
+export const isImportable = (xattr: string): boolean => ACL.test(xattr) || ATTRIBUTE.test(xattr);
+
+/** Each is taken over as a whole. Owner, mode and ACL are one, since a mix could be more open than both. */
+interface Aspects {
+  readonly contents: string;
+  /** Null in a baseline while it is being taken over. */
+  readonly access: string | null;
+  readonly attributes: string | null;
+}
+
+export interface Baseline extends Aspects {
+  readonly import: number;
+  /** Hashes of its paths in the source. */
+  readonly names: readonly string[];
+  /** The data_version of a file that has data. */
+  readonly version?: string | undefined;
+  /** Hashes of `SourceEntry.revision`. */
+  readonly revision?: readonly string[] | undefined;
+  readonly isMountPoint?: true | undefined;
+  /** No import has made it, so its contents count as changed in the volume. */
+  readonly isAdopted?: true | undefined;
+}
+
+/** On which side an aspect has changed. */
+type Side = "none" | "source" | "volume" | "both";
+export type Changes = Readonly<Record<keyof Aspects, Side>>;
+
+type Fields = Pick<InodeRecord, "mode" | "uid" | "gid" | "size" | "mtime" | "xattrs"> & {
+  readonly rdev?: number | undefined;
+  readonly target?: string | null | undefined;
+};
+
+export const hashOf = (text: string, digits = 12): string =>
+  sha256Of(bytesOfText(text)).slice(0, digits);
+/** The first part of a revision that only new contents change. */
+const EXACT = hashOf("");
+
+function hashOfXattrs({ xattrs }: Fields, names: RegExp): string {
+  const own = xattrs.filter(([name]) => names.test(name));
+  return own.length === 0 ? "" : hashOf(JSON.stringify(own.sort(([a], [b]) => a < b ? -1 : 1)));
+}
+
+function aspectsOf(fields: Fields): Aspects {
+  const { mode, uid, gid, size, mtime, target, rdev = 0 } = fields;
+  const data = isFile(fields) ? size : target ? hashOf(target) : rdev;
+  return {
+    contents: isDirectory(fields) ? "" : `${(mode & S_IFMT) >> 12} ${data} ${mtime}`,
+    access: `${uid} ${gid} ${mode & ~S_IFMT} ${hashOfXattrs(fields, ACL)}`,
+    attributes: hashOfXattrs(fields, ATTRIBUTE),
+  };
+}
+
+/** Owner, mode and ACLs. */
+export const hasAccessOf = (info: InodeInfo, record: InodeRecord): boolean =>
+  aspectsIn(info).access === aspectsOf(record).access;
+
+const aspectsIn = (info: InodeInfo): Aspects =>
+  aspectsOf({ ...info, mtime: storedTime(info.mtime), xattrs: [...info.xattrs] });
+
+/** What an inode gets that is made from the entry now. It lacks the `version`. */
+export const baselineOf = (
+  nr: number,
+  { path, revision, isMountPoint }: Pick<SourceEntry, "path" | "revision" | "isMountPoint">,
+  record: InodeRecord,
+): Baseline => ({
+  import: nr,
+  names: [hashOf(path)],
+  ...aspectsOf(record),
+  revision: revision?.map((part) => hashOf(part)),
+  isMountPoint: isMountPoint || undefined,
+});
+
+export const baselineAttribute = (baseline: Baseline) =>
+  [BASELINE, JSON.stringify(baseline)] as const;
+
+export const isStoredOn = ({ xattrs }: InodeInfo, baseline: Baseline): boolean =>
+  xattrs.get(BASELINE) === baselineAttribute(baseline)[1];
+
+/** The inode's baseline if it is of the import `nr`, under whatever name. */
+export const storedBaseline = ({ xattrs }: InodeInfo, nr: number): Baseline | null =>
+  parseJson<Baseline>(
+    xattrs.get(BASELINE) ?? "null",
+    (b) => b.import === nr && Array.isArray(b.names),
+  );
+
+/** The inode's baseline, if the import `nr` has made it for this path of its source. */
+export function baselineAt(info: InodeInfo, nr: number, path: string): Baseline | null {
+  const baseline = storedBaseline(info, nr);
+  return baseline?.names.includes(hashOf(path)) ? baseline : null;
+}
+
+export const withName = (baseline: Baseline, path: string): Baseline => (
+  { ...baseline, names: [...new Set([...baseline.names, hashOf(path)])].slice(0, MOST_NAMES) }
+);
+
+/** For an inode that stays: `source` with what only the volume knows. */
+export const renewed = ({ names, version, isAdopted }: Baseline, source: Baseline): Baseline => (
+  { ...source, names, version, isAdopted }
+);
+
+/** Whether an import has made the inode for this path of its source, and nobody has written it. */
+export function isAsImported(info: InodeInfo, path: string): boolean {
+  const nr = parseJson<Baseline>(info.xattrs.get(BASELINE) ?? "null", () => true)?.import;
+  const base = nr === undefined ? null : baselineAt(info, nr, path);
+  return base !== null && changesOf(base, info, base).contents === "none";
+}
+
+/** Whether the revision has moved for a reason that only the contents can tell. */
+export const mayBeRewritten = ({ revision, contents }: Baseline, source: Baseline): boolean =>
+  revision !== undefined && revision[0] !== EXACT && contents === source.contents &&
+  revision[0] === source.revision?.[0] && revision[1] !== source.revision[1];
+
+/** `source` is what `baselineOf` gives now. `isRewritten`: what a comparison of the contents has shown. */
+export function changesOf(
+  base: Baseline,
+  info: InodeInfo,
+  source: Baseline,
+  isRewritten?: boolean,
+): Changes {
+  const volume = aspectsIn(info);
+  const isWritten = base.isAdopted ||
+    (base.version ?? `${info.dataVersion}`) !== `${info.dataVersion}`;
+  const [of, at] = base.revision ?? [];
+  // Nothing else explains the new revision, so it may have been rewritten with its size and mtime.
+  isRewritten ??= source.revision?.[0] === of && source.revision?.[1] !== at &&
+    (of === EXACT || source.access === base.access && source.attributes === base.attributes);
+  const sideOf = (aspect: keyof Aspects, inVolume = false, inSource = false): Side => {
+    const hasVolume = inVolume || (base[aspect] ?? volume[aspect]) !== volume[aspect];
+    const hasSource = inSource || base[aspect] !== source[aspect];
+    if (!inVolume && !inSource && volume[aspect] === source[aspect]) return "none";
+    return !hasVolume ? "source" : hasSource ? "both" : "volume";
+  };
+  return {
+    contents: sideOf("contents", isWritten, isRewritten),
+    access: sideOf("access"),
+    attributes: sideOf("attributes"),
+  };
+}
+
+export const hasSide = (changes: Changes, side: Side): boolean =>
+  Object.values(changes).includes(side);
+
+/** The source's record, with what only the volume has changed. */
+export function merged(record: InodeRecord, info: InodeInfo, changes: Changes): InodeRecord {
+  const xattrsOf = (side: Side, names: RegExp) =>
+    [...side === "volume" ? info.xattrs : record.xattrs].filter(([name]) => names.test(name));
+  const { uid, gid, mode } = changes.access === "volume" ? info : record;
+  const xattrs = [...xattrsOf(changes.attributes, ATTRIBUTE), ...xattrsOf(changes.access, ACL)];
+  return { ...record, uid, gid, mode: record.mode & S_IFMT | mode & ~S_IFMT, xattrs };
+}

@@ -1,0 +1,206 @@
+/**
+ * Lists of checksums: what `sha256sum`, `md5sum`, hashdeep and their kin print, and the manifests of BagIt
+ * bags (RFC 8493). They are kept in a table, and each file gets its own when it is made.
+ */
+
+import { EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { survivable } from "../../base/errors.ts";
+import type { SourceListing, SourceLocation, SourceReader } from "../../base/import_source.ts";
+import { linesOf, type List, spellingOf } from "../../base/lists.ts";
+import { escaped, type Tables, unescaped } from "../../base/tables.ts";
+import { checkListed } from "../read/origins.ts";
+import { isWithin, join, nameOf, parentOf } from "../history/paths.ts";
+import type { Checksums } from "../../stored/state/origin.ts";
+import { algorithmsOf, BAG_ALGORITHMS, type ListedSum, sumsIn } from "./checksum_lines.ts";
+
+const MANIFEST = /^(tag)?manifest-\w+\.txt$/;
+const READ_BYTES = 1 << 20;
+/** Of the first lines, the smallest few files are read to find the algorithm of a list. */
+const PROBED_LINES = 100, PROBED_FILES = 3, MOST_PROBED_BYTES = 1 << 30;
+
+const listIn = (reader: SourceReader, name: string, location: SourceLocation): List => ({
+  name,
+  async *chunks() {
+    await using file = await reader.open(location);
+    for (let offset = 0; offset < location.size; offset += READ_BYTES) {
+      const chunk = new Uint8Array(Math.min(READ_BYTES, location.size - offset));
+      await file.read(chunk, offset);
+      yield chunk;
+    }
+  },
+});
+
+async function encodingOfBag(declaration: List): Promise<string | undefined> {
+  for await (const { text } of linesOf(declaration)) {
+    const [, encoding] = /^Tag-File-Character-Encoding\s*:\s*(\S+)/i.exec(text) ?? [];
+    if (encoding !== undefined) return encoding;
+  }
+  return undefined;
+}
+
+export class ChecksumTable {
+  #isEmpty = true;
+  /** The directories of bags in which each file must have a checksum. */
+  readonly #payloads = new Set<string>();
+  readonly #manifestDirectories = new Set<string>();
+
+  constructor(private readonly tables: Tables, private readonly listing: SourceListing) {
+    tables.define(`CREATE TABLE checksums(
+      id INTEGER PRIMARY KEY, path TEXT, algorithm, digits, isTaken DEFAULT 0, UNIQUE(path, algorithm))`);
+  }
+
+  get isEmpty(): boolean {
+    return this.#isEmpty;
+  }
+
+  /** A list that the user has named. Its paths begin at the source's root, or where it lies in that. */
+  add(list: List, reader: SourceReader): Promise<void> {
+    const own = this.#withinSource(list.name);
+    return this.#add(list, reader, own === null ? "" : parentOf(own), own);
+  }
+
+  /** Adds the manifests of the source, if that is a bag. Returns their names. */
+  async addBags(reader: SourceReader): Promise<string[]> {
+    const { listing } = this, found: string[] = [];
+    const names = BAG_ALGORITHMS.flatMap((a) => [`manifest-${a}`, `tagmanifest-${a}`]);
+    for (const top of listing.tops) {
+      const declaration = await listing.find(join(top, "bagit.txt"));
+      if (declaration === null) continue;
+      const encoding = await encodingOfBag(
+        listIn(reader, `${listing.name}/bagit.txt`, declaration),
+      );
+      this.#payloads.add(join(top, "data"));
+      for (const path of names.map((name) => join(top, `${name}.txt`))) {
+        const location = await listing.find(path);
+        if (location === null) continue;
+        await this.#add(
+          listIn(reader, `${listing.name}/${path}`, location),
+          reader,
+          top,
+          path,
+          encoding,
+        );
+        found.push(path);
+      }
+    }
+    return found;
+  }
+
+  #withinSource(absolute: string): string | null {
+    const root = this.listing.name.replace(/\/$/, "");
+    return isWithin(absolute, root) ? absolute.slice(root.length + 1) : null;
+  }
+
+  /** BagIt 1.0 writes `%` as `%25`. Earlier versions do not, nor do most programs. */
+  async #decoded(path: string): Promise<string> {
+    const strict = path.replace(/%(0a|0d|25)/gi, decodeURIComponent);
+    const lax = path.replace(/%(0a|0d)/gi, decodeURIComponent);
+    return strict !== lax && !await this.#find(strict) && await this.#find(lax) ? lax : strict;
+  }
+
+  async #find(path: string): Promise<SourceLocation | null> {
+    const found = await this.listing.find(path).catch(survivable);
+    return found instanceof FsError ? null : found;
+  }
+
+  /** From the source's root. `dir` is where the list's relative paths begin. */
+  async #pathOf({ path: written, where }: ListedSum, dir: string, isManifest: boolean) {
+    const resolved = (path: string) => {
+      const given = path.startsWith("/") ? this.#withinSource(path) ?? path : join(dir, path);
+      return given.split("/").filter((name) => name !== "" && name !== ".").join("/");
+    };
+    const exists = async (path: string) => await this.#find(resolved(path)) !== null;
+    const path = resolved(await spellingOf(written, where, exists));
+    return isManifest ? await this.#decoded(path) : path;
+  }
+
+  /** Lines of `b2sum` look like those of `sha512sum`, and the wrong one would make all files unreadable. */
+  async #probe(name: string, sums: readonly ListedSum[], reader: SourceReader): Promise<string> {
+    const candidates = algorithmsOf(sums[0].digits), files = [];
+    for (const { path, digits } of sums) {
+      const location = await this.#find(path);
+      if (location && location.size <= MOST_PROBED_BYTES) files.push({ location, digits });
+    }
+    const probed = files.sort((a, b) => a.location.size - b.location.size).slice(0, PROBED_FILES);
+    for (const algorithm of candidates) {
+      for (const { location, digits } of probed) {
+        await using file = await reader.open(location);
+        const origin = { ...location, checksums: { [algorithm]: digits } };
+        if (!await checkListed(file, origin, () => {}).catch(survivable)) return algorithm;
+      }
+    }
+    if (probed.length === 0) return candidates[0];
+    const what = `the files that were tried do not have their checksums by ${
+      candidates.join(" or ")
+    }`;
+    throw new FsError(EINVAL, `${name}: ${what}: is it a list of another algorithm?`);
+  }
+
+  /** `own` is the list's path in the source, if it lies there. */
+  async #add(list: List, reader: SourceReader, dir: string, own: string | null, encoding?: string) {
+    const isManifest = MANIFEST.test(nameOf(list.name)), waiting: ListedSum[] = [];
+    const probed = new Map<number, string>();
+    const insertAll = async () => {
+      for (const sum of waiting) {
+        const { path, digits, digits: { length }, where } = sum;
+        if (sum.algorithm === null && !probed.has(length)) {
+          const alike = waiting.filter((other) =>
+            !other.algorithm && other.digits.length === length
+          );
+          probed.set(length, await this.#probe(list.name, alike, reader));
+        }
+        if (this.#insert(path, sum.algorithm ?? probed.get(length)!, digits)) continue;
+        throw new FsError(EINVAL, `${where}: ${path} was listed before with another checksum`);
+      }
+      waiting.length = 0;
+    };
+    let count = 0;
+    for await (const sum of sumsIn(list, isManifest, encoding)) {
+      const path = await this.#pathOf(sum, dir, isManifest);
+      // `find . -type f -exec sha256sum {} + >SUMS` lists SUMS as it was when half written.
+      if (path !== own && waiting.push({ ...sum, path }) === PROBED_LINES) await insertAll();
+      count++;
+    }
+    await insertAll();
+    // The manifest of a bag without files is empty.
+    if (count === 0 && !isManifest) throw new FsError(EINVAL, `${list.name}: it has no checksum`);
+    if (isManifest) this.#manifestDirectories.add(dir);
+    this.#isEmpty = false;
+  }
+
+  /** Returns false if the path has another such checksum. */
+  #insert(path: string, algorithm: string, digits: string): boolean {
+    const sql = `INSERT INTO checksums(path, algorithm, digits) VALUES(?, ?, ?)
+      ON CONFLICT DO UPDATE SET isTaken = 0 RETURNING digits`;
+    return this.tables.one<Row>(sql, escaped(path), algorithm, digits)!.digits === digits;
+  }
+
+  /** The checksums of a path that the source has. */
+  take(path: string): Checksums | undefined {
+    if (this.#isEmpty) return undefined;
+    const sql = "UPDATE checksums SET isTaken = 1 WHERE path = ? RETURNING algorithm, digits";
+    const rows = this.tables.all<Row>(sql, escaped(path));
+    const pairs = rows.map(({ algorithm, digits }) => [algorithm, digits]).sort();
+    return rows.length === 0 ? undefined : Object.fromEntries(pairs);
+  }
+
+  /** Whether the path declares a bag whose manifests were neither found nor given. */
+  declaresUncheckedBag(path: string): boolean {
+    return nameOf(path) === "bagit.txt" && !this.#manifestDirectories.has(parentOf(path));
+  }
+
+  isPayload(path: string): boolean {
+    const [first, second] = path.split("/", 2);
+    return this.#payloads.has(first) || this.#payloads.has(`${first}/${second}`);
+  }
+
+  /** The listed paths that nobody has asked for. */
+  *untaken(): Iterable<string> {
+    const sql = `SELECT id, path FROM checksums AS own WHERE NOT isTaken
+      AND id = (SELECT min(id) FROM checksums WHERE path = own.path)`;
+    for (const { path } of this.tables.paged<Row>(sql, "id")) yield unescaped(path);
+  }
+}
+
+type Row = Readonly<Record<"path" | "algorithm" | "digits", string>>;

@@ -1,0 +1,274 @@
+/**
+ * The directories of an import. As in a restore, a new one is root's until all below it is there, and
+ * has a mark by which a repeated import knows that it may finish it.
+ *
+ * Invariant: each step takes one name in a directory that is known by its inode, so none follows a link.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { EINVAL } from "../../../format/errno.ts";
+import { S_IFDIR } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
+import { escaped, type Tables, unescaped } from "../../base/tables.ts";
+import { type InodeRecord, storedTime, timeOf } from "../../stored/catalog/record.ts";
+import { UNFINISHED } from "../../stored/index/inodes.ts";
+import { newDirectory } from "../build/new_inodes.ts";
+import { isWithin, nameOf, parentOf } from "../history/paths.ts";
+import { differenceOf, wouldExpose } from "../build/taken_names.ts";
+import { describeOne, isDirectory } from "../../stored/state/inodes.ts";
+import {
+  type Baseline,
+  baselineAt,
+  baselineAttribute,
+  baselineOf,
+  changesOf,
+  hasAccessOf,
+  hasSide,
+  isAsImported,
+  merged,
+} from "./baseline.ts";
+import { CONFLICT, type Making, UNMOUNTED } from "./making.ts";
+
+/** A directory that the source describes. */
+export interface GivenDirectory {
+  readonly record: InodeRecord;
+  readonly baseline: Baseline;
+}
+
+/** `given` is absent for one that is only on the way to other paths. */
+interface Wanted {
+  readonly path: string;
+  readonly given: GivenDirectory | undefined;
+}
+
+/** `ino` is null if nothing can be made in it. `due`: what it has yet to get from `record`. */
+interface Row {
+  readonly id: number;
+  readonly path: string;
+  readonly ino: number | null;
+  readonly project: string;
+  readonly record: string | null;
+  readonly due: "all" | "times" | null;
+}
+
+const depthOf = ({ path }: Wanted): number => path.split("/").length;
+
+export class Directories {
+  /** Most paths are in the same directory as the one before. */
+  #last: Row | undefined;
+
+  /** `umask` is for the directories that the source says nothing of. `onUnusable`: nothing goes there. */
+  constructor(
+    private readonly making: Making,
+    private readonly tables: Tables,
+    private readonly request: { readonly to: string; readonly umask: number },
+    private readonly onUnusable: (path: string) => void,
+  ) {
+    tables.define(
+      "CREATE TABLE directories(id INTEGER PRIMARY KEY, path TEXT UNIQUE, ino, project, record, due)",
+    );
+  }
+
+  /** Where a path's name goes, after `ensure`. Null if its directory was reported as unusable. */
+  linkOf(path: string): Link | null {
+    const parent = this.#row(parentOf(path))!.ino;
+    return parent === null ? null : { parent, name: nameOf(path) };
+  }
+
+  /** What a new inode at this path inherits, as if a user had made it. */
+  projectOf(path: string): string {
+    return this.#row(parentOf(path))!.project;
+  }
+
+  /** Until it is finished. Null if it was reported as unusable. */
+  inoOf(path: string): number | null {
+    return this.#row(path)?.ino ?? null;
+  }
+
+  /** Makes the `given` directories, and those that lead to them and to `others`. */
+  async ensure(
+    given: ReadonlyMap<string, GivenDirectory>,
+    others: readonly string[],
+  ): Promise<void> {
+    if (this.#row("") === undefined) {
+      this.#keep("", await describeOne(this.making.archive.volume, ROOT_INO));
+    }
+    // A stream can describe a directory after what is in it.
+    for (const path of given.keys()) {
+      if (path !== "") this.tables.run("DELETE FROM directories WHERE path = ?", escaped(path));
+    }
+    this.#last = undefined;
+    const wanted = new Map<string, Wanted>();
+    for (let path of [...given.keys(), ...others.map(parentOf)]) {
+      for (; !wanted.has(path) && this.#row(path) === undefined; path = parentOf(path)) {
+        wanted.set(path, { path, given: given.get(path) });
+      }
+    }
+    const levels = [...Map.groupBy(wanted.values(), depthOf)].sort(([a], [b]) => a - b);
+    for (const [, level] of levels) await this.#ensureLevel(level);
+  }
+
+  async #ensureLevel(all: readonly Wanted[]): Promise<void> {
+    const { making } = this, now = making.archive.clock.now();
+    const reachable = all.flatMap((dir) => {
+      const link = this.linkOf(dir.path), fields = dir.given?.record ?? this.#plainRecord(now);
+      if (link === null) this.#keep(dir.path, null);
+      return link === null
+        ? []
+        : [{ ...dir, link, fields, project: BigInt(this.projectOf(dir.path)) }];
+    });
+    const found = await making.find(reachable.map(({ link }) => link));
+    for (const [i, { path, link }] of reachable.entries()) {
+      if (await this.#givesWay(path, link, found[i]).catch((e) => making.fail(path, e))) {
+        found[i] = null;
+      }
+    }
+    const made = await making.make(
+      reachable.filter((_, i) => found[i] === null).map((dir) => {
+        const inode = { ...newDirectory(dir.link, dir.fields, now), project: dir.project };
+        const baseline = this.#baselineOf(dir);
+        return baseline
+          ? { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline)] }
+          : inode;
+      }),
+    );
+    for (const [i, dir] of reachable.entries()) {
+      const one = found[i] ?? made.shift()!;
+      const fail = (e: unknown) => {
+        this.#keep(dir.path, null);
+        making.fail(dir.path, e);
+      };
+      if (typeof one === "number") {
+        this.#keep(dir.path, { ino: one, project: dir.project }, dir.fields, "all");
+        this.touch(dir.path);
+        making.countImported(dir.path, 0);
+      } else if (one instanceof FsError) fail(one);
+      else await this.#useExisting(dir, one).catch(fail);
+    }
+  }
+
+  /** Null above the place of the import. */
+  #baselineOf({ path, given, fields }: Wanted & { fields: InodeRecord }): Baseline | null {
+    const { making } = this;
+    if (!isWithin(path, this.request.to)) return null;
+    return given?.baseline ?? baselineOf(making.nr, { path: making.inSource(path) }, fields);
+  }
+
+  /** Removes an imported file whose name the source has given to a directory. */
+  async #givesWay(path: string, link: Link, found: InodeInfo | FsError | null): Promise<boolean> {
+    if (found === null || found instanceof FsError || isDirectory(found)) return false;
+    const { making } = this;
+    const base = isWithin(path, this.request.to) &&
+      baselineAt(found, making.nr, making.inSource(path));
+    if (!base) return false;
+    return !hasSide(changesOf(base, found, base), "volume") &&
+      await making.removeIfStill(link, found);
+  }
+
+  #plainRecord(nowMs: number): InodeRecord {
+    const now = timeOf([Math.floor(nowMs / 1000), 0]), mode = S_IFDIR | 0o777 & ~this.request.umask;
+    const rest = { rdev: 0, target: null, xattrs: [], location: null };
+    return this.making.recordOf({ mode, uid: 0, gid: 0, atime: now, mtime: now, ...rest });
+  }
+
+  async #useExisting(dir: Wanted & { fields: InodeRecord }, info: InodeInfo): Promise<void> {
+    const { making } = this, { path, given, fields } = dir;
+    const base = given && baselineAt(info, making.nr, making.inSource(path));
+    const obstacle = !isDirectory(info)
+      ? "it is not a directory"
+      : given && !base && wouldExpose(info, given.record)
+      ? "it has another owner"
+      : base?.isMountPoint && !given?.baseline.isMountPoint
+      ? UNMOUNTED
+      : null;
+    if (obstacle !== null) {
+      throw new FsError(EINVAL, `${obstacle}, so nothing below it was imported`);
+    }
+    if (info.xattrs.has(UNFINISHED)) {
+      const baseline = this.#baselineOf(dir);
+      if (baseline !== null) await making.setBaseline(info, baseline);
+      if (given) making.counts.present++;
+      return this.#keep(path, info, fields, "all");
+    }
+    if (given === undefined) return this.#keep(path, info);
+    const { record, baseline } = given, changes = base && changesOf(base, info, baseline);
+    const difference = changes
+      ? null
+      : differenceOf(info, record) ?? (hasAccessOf(info, record) ? null : "another ACL");
+    if (difference !== null) {
+      making.counts.present++;
+      making.note(path, `exists with ${difference}, and was left as it is`);
+      return this.#keep(path, info);
+    }
+    // The source may have closed it, and its new files must not be open here.
+    if (changes?.access === "both") {
+      throw new FsError(EINVAL, `${CONFLICT}. Nothing below it was imported`);
+    }
+    if (changes?.attributes === "both") making.problem(path, CONFLICT);
+    else {
+      const isDue = changes && hasSide(changes, "source");
+      const isOwn = base ? !base.isAdopted : isAsImported(info, making.inSource(path));
+      const own = { ...baseline, isAdopted: !isOwn || undefined };
+      await making.update(path, info, isDue ? merged(record, info, changes) : null, own);
+    }
+    this.#keep(
+      path,
+      info,
+      record,
+      `${storedTime(info.mtime)}` === `${record.mtime}` ? null : "times",
+    );
+  }
+
+  /** For a path that was made or removed, which has changed the time of its directory. */
+  touch(path: string): void {
+    const row = this.#row(parentOf(path));
+    if (row === undefined || row.due !== null || row.record === null) return;
+    this.tables.run("UPDATE directories SET due = 'times' WHERE id = ?", row.id);
+    this.#last = undefined;
+  }
+
+  #keep(
+    path: string,
+    dir: Pick<InodeInfo, "ino" | "project"> | null,
+    record?: InodeRecord,
+    due: Row["due"] = null,
+  ): void {
+    const sql = "INSERT INTO directories(path, ino, project, record, due) VALUES(?, ?, ?, ?, ?)";
+    const project = `${dir?.project ?? 0}`,
+      text = record ? JSON.stringify({ ...record, project }) : null;
+    this.tables.run(sql, escaped(path), dir?.ino ?? null, project, text, due);
+    if (dir === null) this.onUnusable(path);
+  }
+
+  #row(path: string): Row | undefined {
+    const key = escaped(path);
+    if (this.#last?.path === key) return this.#last;
+    return this.#last = this.tables.one<Row>("SELECT * FROM directories WHERE path = ?", key);
+  }
+
+  /** Gives a directory its own owner, mode and times. Nothing may be added below it afterwards. */
+  async finish(path: string): Promise<void> {
+    const row = this.#row(path);
+    if (row !== undefined) await this.#finish(row);
+  }
+
+  /** Each is finished before the one that it is in. */
+  async finishAll(): Promise<void> {
+    const sql = "SELECT * FROM directories ORDER BY path DESC LIMIT 1";
+    for (let row; (row = this.tables.one<Row>(sql)) !== undefined;) await this.#finish(row);
+  }
+
+  async #finish({ id, path, ino, record, due }: Row): Promise<void> {
+    const { making, making: { workshop, archive: { volume } } } = this;
+    this.tables.run("DELETE FROM directories WHERE id = ?", id);
+    this.#last = undefined;
+    if (due === null || workshop === null) return;
+    const fields: InodeRecord = JSON.parse(record!);
+    const times = { atime: timeOf(fields.atime), mtime: timeOf(fields.mtime) };
+    await (due === "all"
+      ? workshop.finishDirectory(ino!, fields, (why) => making.refused(unescaped(path), ino!, why))
+      : volume.setFields(ino!, { times }))
+      .catch((e) => making.fail(unescaped(path), e));
+  }
+}

@@ -1,0 +1,313 @@
+/**
+ * Makes all but the directories of an import, and takes over what the source has changed. A file is
+ * offline and has its origin, unless it comes from a stream.
+ *
+ * Invariants:
+ * - What has changed in the volume is never overwritten.
+ * - Contents are never written in place: the inode gives way to a new one.
+ */
+
+import { S_IFMT } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, WholeInode } from "../../../fs/live/volume.ts";
+import { survivable } from "../../base/errors.ts";
+import type { SourceAddress } from "../../base/import_source.ts";
+import type { Tables } from "../../base/tables.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import { newFile } from "../build/new_inodes.ts";
+import { differenceOf } from "../build/taken_names.ts";
+import { Imports } from "../../stored/state/imports.ts";
+import { describeOne, isDirectory, isFile } from "../../stored/state/inodes.ts";
+import {
+  IMPORTED_VERSION,
+  type Origin,
+  originAttributes,
+  originOf,
+} from "../../stored/state/origin.ts";
+import { trustedStamp } from "../../stored/state/stamp.ts";
+import {
+  type Baseline,
+  baselineAt,
+  baselineAttribute,
+  changesOf,
+  hasAccessOf,
+  hasSide,
+  isAsImported,
+  mayBeRewritten,
+  merged,
+  renewed,
+  storedBaseline,
+  withName,
+} from "./baseline.ts";
+import type { Deletions } from "./deletions.ts";
+import { CONFLICT, type Making, type WantedFile } from "./making.ts";
+import { hasContentsOf } from "./rewrites.ts";
+import type { Survey } from "./survey.ts";
+import { unpack } from "./unpacking.ts";
+
+/** The inode that the first of several names has. */
+interface First {
+  readonly ino: number;
+  readonly origin: Origin | null;
+}
+
+function inodeOf({ link, record, origin, baseline, data }: WantedFile): WholeInode {
+  const inode = newFile(link, { record, pieces: [] }, true);
+  if (origin === null) return { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline)] };
+  if (data !== undefined) return inode;
+  const offline = { size: origin.size, dataVersion: IMPORTED_VERSION };
+  const own = baselineAttribute({ ...baseline, version: `${IMPORTED_VERSION}` });
+  return { ...inode, offline, xattrs: [...inode.xattrs, own, ...originAttributes(origin)] };
+}
+
+const haveSameChecksums = (a: Origin | null, b: Origin): boolean =>
+  JSON.stringify(a?.checksums) === JSON.stringify(b.checksums);
+
+const haveSameContents = (a: Origin, b: Origin): boolean =>
+  a.identity === b.identity && a.at === b.at && a.member === b.member;
+
+/** Without a baseline, files count as the same by size and mtime, as for rsync. */
+function contentsDiffer(info: InodeInfo, record: InodeRecord): string | null {
+  const { mode, size, mtime: [sec, nsec], target = null, rdev } = record;
+  if ((info.mode ^ mode) & S_IFMT) return "another type";
+  if (info.target !== target || info.rdev !== rdev) return "other contents";
+  if (!isFile(info)) return null;
+  if (info.size !== size) return "another size";
+  return info.mtime.sec === sec && info.mtime.nsec === nsec ? null : "another mtime";
+}
+
+export class Files {
+  /** `onChange` gets the paths that are made or removed, which changes their directory's time. */
+  constructor(
+    private readonly making: Making,
+    private readonly tables: Tables,
+    private readonly source: SourceAddress,
+    private readonly survey: Survey,
+    private readonly deletions: Deletions | null,
+    private readonly onChange: (path: string) => void,
+  ) {
+    tables.define(`CREATE TABLE firsts(inode TEXT PRIMARY KEY, first, ino INT) WITHOUT ROWID;
+      CREATE INDEX by_ino ON firsts(ino)`);
+  }
+
+  async add(files: readonly WantedFile[]): Promise<void> {
+    const seen = new Set<string>();
+    const isFurther = ({ inode }: WantedFile) =>
+      inode !== undefined && (seen.has(inode) || !seen.add(inode) || this.#first(inode) !== null);
+    const { firsts = [], further = [] } = Object.groupBy(
+      files,
+      (file) => isFurther(file) ? "further" : "firsts",
+    );
+    await this.#addInodes(firsts);
+    for (const file of further) {
+      const first = this.#first(file.inode!);
+      if (first === null) await this.#addInodes([file]);
+      else await this.#addName(file, first).catch((e) => this.making.fail(file.path, e));
+    }
+  }
+
+  async #addInodes(files: readonly WantedFile[]): Promise<void> {
+    const { making } = this, found = await making.find(files.map(({ link }) => link));
+    const missing: WantedFile[] = [];
+    for (const [i, file] of files.entries()) {
+      const due = found[i] === null ? file : await this.#judge(file, found[i]).catch(survivable);
+      if (due instanceof FsError) making.fail(file.path, due);
+      else if (due !== null) missing.push(due);
+    }
+    const made = missing.some(({ data }) => data !== undefined)
+      ? await Array.fromAsync(missing, (file) => unpack(making, file, inodeOf(file)))
+      : await making.make(missing.map(inodeOf), (i) => missing[i].path);
+    for (const [i, ino] of made.entries()) {
+      const file = missing[i];
+      if (ino instanceof FsError) making.fail(file.path, ino);
+      if (typeof ino !== "number") continue;
+      this.onChange(file.path);
+      making.countImported(file.path, file.record.size);
+      this.#remember(file, { ino, origin: file.origin });
+    }
+  }
+
+  async #addName(file: WantedFile, first: First): Promise<void> {
+    const { making } = this, { volume } = making.archive, [found] = await making.find([file.link]);
+    const named = { ...file, origin: first.origin, inode: undefined, data: undefined };
+    if (found !== null && !(found instanceof FsError) && found.ino === first.ino) {
+      making.counts.present++;
+      return await this.#noteName(file, found);
+    }
+    if (found !== null && await this.#judge(named, found, true) === null) return;
+    if (making.workshop !== null) {
+      await this.#noteName(file, await describeOne(volume, first.ino));
+      await volume.link(first.ino, file.link);
+    }
+    this.onChange(file.path);
+    making.countImported(file.path, 0);
+    if (file.origin?.checksums === undefined) return;
+    // An inode has only the checksums of its first name.
+    const own = first.origin?.checksums ?? {}, listed = Object.entries(file.origin.checksums);
+    if (listed.some(([name, digits]) => (own[name] ?? digits) !== digits)) {
+      making.problem(file.path, "another name of the same file is listed with another checksum");
+    } else if (listed.some(([name]) => own[name] === undefined)) making.counts.unchecked++;
+  }
+
+  async #noteName({ path }: WantedFile, info: InodeInfo): Promise<void> {
+    const { making } = this, base = storedBaseline(info, making.nr);
+    if (base !== null) await making.setBaseline(info, withName(base, making.inSource(path)));
+  }
+
+  /**
+   * Judges what has the file's name. If that is to go, it returns what is to take its place.
+   * `isFurther`: the source has it as a name of another inode.
+   */
+  async #judge(file: WantedFile, found: InodeInfo | FsError, isFurther = false) {
+    if (found instanceof FsError) throw found;
+    const { making } = this, base = baselineAt(found, making.nr, making.inSource(file.path));
+    if (isDirectory(found) && await this.deletions?.remove(file.path, file.link, found)) {
+      return file;
+    }
+    if (base === null || isDirectory(found)) return await this.#judgeUnknown(file, found);
+    const changes = changesOf(
+      base,
+      found,
+      file.baseline,
+      await this.#isRewritten(file, found, base),
+    );
+    const own = originOf(found);
+    const isStale = changes.contents === "source" || this.#isOutdated(own, file.origin) ||
+      await this.#hasLostItsName(own, file.origin);
+    const isMislinked = (isFurther || this.#isTaken(found)) && !hasSide(changes, "volume");
+    if (hasSide(changes, "both") || isStale && changes.contents === "volume") {
+      return making.problem(file.path, CONFLICT), null;
+    }
+    const record = merged(file.record, found, changes);
+    if (isStale || isMislinked) {
+      const successor = await this.#replace(found, { ...file, record });
+      if (successor === null) making.problem(file.path, CONFLICT);
+      return successor;
+    }
+    const baseline = renewed(base, file.baseline);
+    await making.update(file.path, found, hasSide(changes, "source") ? record : null, baseline);
+    this.#keep(file, found, true);
+    return null;
+  }
+
+  /** Undefined if there is no doubt, or the volume no longer has what could be compared. */
+  async #isRewritten({ baseline, origin }: WantedFile, found: InodeInfo, base: Baseline) {
+    if (!mayBeRewritten(base, baseline)) return undefined;
+    if (origin === null) return false;
+    if (changesOf(base, found, base).contents !== "none") return undefined;
+    return !await this.#hasContents(found, origin);
+  }
+
+  async #hasContents(found: InodeInfo, origin: Origin): Promise<boolean> {
+    const { archive } = this.making;
+    await using reader = archive.openSource(this.source);
+    return await hasContentsOf(archive, found, reader, origin);
+  }
+
+  /** Of what this import has not made, or an older version of it has. */
+  async #judgeUnknown(file: WantedFile, found: InodeInfo): Promise<WantedFile | null> {
+    const { making } = this, { path, record, origin } = file;
+    const difference = contentsDiffer(found, record), own = originOf(found);
+    const isOfOtherImport = own !== null && own.import !== origin?.import;
+    // That source can go away, or the file get its copy, while nothing changes here.
+    if (isOfOtherImport) this.survey.noteRemark(making.inSource(path));
+    const obstacle = isOfOtherImport && difference === null ? await this.#obstacleTo(own) : null;
+    // The second case is a source that has moved, or a later snapshot of one that is gone.
+    const isReplaced = this.#isOutdated(own, origin) ||
+      obstacle !== null && origin !== null && haveSameContents(own!, origin);
+    const successor = isReplaced ? await this.#replace(found, file) : null;
+    if (successor !== null) return successor;
+    if (difference !== null) {
+      return making.problem(path, `exists with ${difference}, and was left as it is`), null;
+    }
+    if (obstacle !== null) {
+      const advice = "to get this source's file, remove it and repeat the import";
+      making.problem(path, `exists, but an earlier import cannot read it (${obstacle}): ${advice}`);
+      return null;
+    }
+    const fields = differenceOf(found, record) ??
+      (hasAccessOf(found, record) ? null : "another ACL");
+    const version = `${found.dataVersion}`;
+    if (fields !== null) making.note(path, `exists with ${fields}, and was left as it is`);
+    else if (!isOfOtherImport) {
+      const mayTake = own === null && isAsImported(found, making.inSource(path));
+      // A stream cannot be read a second time, and a file without a copy has no checksum.
+      const isProven = mayTake && (origin === null || !file.data && trustedStamp(found) !== null);
+      if (isProven && origin !== null && !await this.#hasContents(found, origin)) {
+        return making.problem(path, "exists with other contents, and was left as it is"), null;
+      }
+      const isAdopted = own === null && !isProven || undefined;
+      await making.setBaseline(found, { ...file.baseline, version, isAdopted });
+    }
+    making.counts.present++;
+    // Or a user could get a file of their own linked into the directories of others.
+    this.#keep(file, found, fields === null);
+    return null;
+  }
+
+  #keep(file: WantedFile, found: InodeInfo, mayGetNames: boolean): void {
+    const { origin } = file;
+    if (origin?.checksums && !haveSameChecksums(originOf(found), origin)) {
+      this.making.counts.unchecked++;
+    }
+    const inode = file.inode ?? (found.links.length > 1 ? `/${file.path}` : undefined);
+    if (mayGetNames) this.#remember({ inode }, { ino: found.ino, origin });
+  }
+
+  /** Returns what is to be made in its place, or null if it has changed meanwhile. */
+  async #replace(found: InodeInfo, file: WantedFile): Promise<WantedFile | null> {
+    const { making } = this;
+    // A stream may break off.
+    if (file.data && file.origin && making.workshop) return { ...file, replaces: found };
+    if (!await making.removeIfStill(file.link, found)) return null;
+    making.counts.replaced++;
+    return file;
+  }
+
+  /** Whether a file waits for what the source had earlier, or with other checksums than are given now. */
+  #isOutdated(own: Origin | null, wanted: Origin | null): boolean {
+    if (!own || own.import !== wanted?.import || own.path !== wanted.path) return false;
+    if (own.identity !== wanted.identity) return true;
+    const areGiven = wanted.checksums !== undefined || this.making.dropsChecksums;
+    return haveSameContents(own, wanted) && areGiven && !haveSameChecksums(own, wanted);
+  }
+
+  /** Whether a file waits for another path of the source, which no longer has the wanted file. */
+  async #hasLostItsName(own: Origin | null, wanted: Origin | null): Promise<boolean> {
+    if (own?.import !== this.making.nr || own.path === wanted?.path) return false;
+    return wanted === null || !haveSameContents(own, wanted) ||
+      await this.#obstacleTo(own) !== null;
+  }
+
+  /** Returns why a file cannot be opened in its source, or null if it can. */
+  async #obstacleTo(origin: Origin): Promise<string | null> {
+    const { archive } = this.making, record = await new Imports(archive).get(origin.import);
+    if (record === null) return "it has no record";
+    try {
+      await using reader = archive.openSource(record.address);
+      await using _file = await reader.open(origin);
+      return null;
+    } catch (e) {
+      return survivable(e).message;
+    }
+  }
+
+  #remember({ inode }: Pick<WantedFile, "inode">, first: First): void {
+    if (inode === undefined) return;
+    this.tables.run("REPLACE INTO firsts VALUES(?, ?, ?)", inode, JSON.stringify(first), first.ino);
+  }
+
+  /** Whether the inode already stands for another one of the source, which has broken a hard link. */
+  #isTaken({ ino, links }: InodeInfo): boolean {
+    return links.length > 1 &&
+      this.tables.one("SELECT 1 FROM firsts WHERE ino = ?", ino) !== undefined;
+  }
+
+  #first(inode: string): First | null {
+    const row = this.tables.one<{ first: string }>(
+      "SELECT first FROM firsts WHERE inode = ?",
+      inode,
+    );
+    return row === undefined ? null : JSON.parse(row.first);
+  }
+}

@@ -1,0 +1,364 @@
+/**
+ * Makes the tree of a source in the volume, with all of its files offline. Only a stream has its
+ * contents read. A repeated import takes over what has changed in the source.
+ *
+ * Invariants:
+ * - The import's record is committed before its first file, and says that it has ended only after its
+ *   last one.
+ * - No `scoutfs.` attribute of a source gets into the volume: it could be a forged stamp or origin.
+ */
+
+import { Buffer } from "node:buffer";
+import { setImmediate } from "node:timers/promises";
+import { EBUSY, EINVAL, ENOENT } from "../../../format/errno.ts";
+import { bytesOfText } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { survivable } from "../../base/errors.ts";
+import {
+  closed,
+  type DirectoryEnd,
+  type Listed,
+  type Selection,
+  type SourceEntry,
+  type SourceListing,
+} from "../../base/import_source.ts";
+import type { List } from "../../base/lists.ts";
+import { Tables } from "../../base/tables.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import { globMatcher } from "../../base/policy/globs.ts";
+import { ListedChecksums } from "../read/origins.ts";
+import { isUsersPath, isWithin, join, parentOf } from "../history/paths.ts";
+import { Workshop } from "../build/workshop.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { Imports } from "../../stored/state/imports.ts";
+import { isDirectory } from "../../stored/state/inodes.ts";
+import type { Origin } from "../../stored/state/origin.ts";
+import { baselineOf, isImportable } from "./baseline.ts";
+import { ChecksumTable } from "./checksums.ts";
+import { Deletions } from "./deletions.ts";
+import { Directories, type GivenDirectory } from "./directories.ts";
+import { Files } from "./files.ts";
+import { identify, Sampler } from "./identity.ts";
+import { ListedPaths } from "./listed_paths.ts";
+import { type ImportCounts, type ImportEvent, Making, type WantedFile } from "./making.ts";
+import { Survey } from "./survey.ts";
+
+export interface ImportRequest {
+  readonly listing: SourceListing;
+  /** From the volume's root. */
+  readonly to: string;
+  readonly lists: readonly List[];
+  /** Files that still need their source lose the checksums of earlier lists. */
+  readonly dropsChecksums?: boolean | undefined;
+  /** Patterns of paths from the source's root, as in a rule. */
+  readonly excludes?: readonly string[] | undefined;
+  /** Removes what the source no longer has. */
+  readonly deletes?: boolean | undefined;
+  /** For the directories that the source says nothing of. */
+  readonly umask: number;
+  readonly dryRun: boolean;
+}
+
+const BATCH = 1024, BATCH_CHARS = 8 << 20;
+const ENTRIES_PER_PAUSE = 16;
+const MAX_NAMED_XATTRS = 20;
+
+const charsOf = (one: Listed): number =>
+  "xattrs" in one
+    ? one.xattrs.reduce((sum, [name, value]) => sum + name.length + value.length, one.path.length)
+    : 0;
+
+/** Whether an ACL of NFSv4, as XDR or as text, keeps out somebody whom the mode may admit. */
+function hasDenial([name, value]: readonly [string, string]): boolean {
+  if (name !== "system.nfs4_acl") return false;
+  const bytes = Buffer.from(bytesOfText(value));
+  if (bytes[0] !== 0) return /(^|[,\n])(user|group):[^,\n]*:deny/.test(value);
+  // After the count, each entry has its type, flags, rights, and the length of a padded name.
+  for (
+    let at = 4;
+    at + 16 <= bytes.length;
+    at += 16 + Math.ceil(bytes.readUInt32BE(at + 12) / 4) * 4
+  ) {
+    const who = bytes.toString("latin1", at + 16, at + 16 + bytes.readUInt32BE(at + 12));
+    if (bytes.readUInt32BE(at) === 1 && !/^(OWNER|GROUP|EVERYONE)@$/.test(who)) return true;
+  }
+  return false;
+}
+
+async function* batchesOf(entries: AsyncIterable<Listed>): AsyncIterable<Listed[]> {
+  let batch: Listed[] = [], chars = 0;
+  for await (const one of entries) {
+    // A listing may make its calls in this thread, and the mount's replies must get through.
+    if (batch.push(one) % ENTRIES_PER_PAUSE === 0) await setImmediate();
+    const hasData = "data" in one && one.location!.size > 0;
+    if (!hasData && batch.length < BATCH && (chars += charsOf(one)) < BATCH_CHARS) continue;
+    yield batch;
+    [batch, chars] = [[], 0];
+  }
+  yield batch;
+}
+
+class Importer {
+  readonly checksums: ChecksumTable;
+  readonly survey: Survey;
+  readonly #listed: ListedPaths;
+  readonly #directories: Directories;
+  readonly #files: Files;
+  readonly #deletions: Deletions | null;
+  readonly #isExcluded: (path: string) => boolean;
+  /** Something could not be listed, of which not even the path is known. */
+  #hasGap = false;
+  readonly #droppedXattrs = new Set<string>();
+
+  constructor(
+    private readonly making: Making,
+    tables: Tables,
+    private readonly request: ImportRequest,
+    private readonly sampler: Sampler,
+  ) {
+    this.checksums = new ChecksumTable(tables, request.listing);
+    const patterns = request.excludes?.map((one) => globMatcher(one, "")) ?? [];
+    const isExcluded = this.#isExcluded = (path) =>
+      path !== "" && patterns.some((matches) => matches(path));
+    const listed = this.#listed = new ListedPaths(
+      tables,
+      (path) => isExcluded(making.inSource(path)) || !isUsersPath(path),
+    );
+    this.survey = new Survey(making, tables, request);
+    this.#deletions = request.deletes ? new Deletions(making, listed, this.survey) : null;
+    this.#directories = new Directories(
+      making,
+      tables,
+      request,
+      (path) => listed.note(path, false),
+    );
+    this.#files = new Files(
+      making,
+      tables,
+      request.listing.address,
+      this.survey,
+      this.#deletions,
+      (path) => this.#directories.touch(path),
+    );
+  }
+
+  #isLeftOut(path: string): boolean {
+    if (this.#isExcluded(path)) return true;
+    if (!this.survey.isSkipped(path)) return false;
+    this.#listed.note(join(this.request.to, path), false);
+    return true;
+  }
+
+  /** `onSample` is called once, before the first regular file is made. */
+  async run(isRepeat: boolean, onSample: () => Promise<void>): Promise<void> {
+    const { making, request: { listing, to } } = this, { monitor, signal } = making.archive;
+    // Lists speak of single files.
+    const maySkip = isRepeat && this.checksums.isEmpty && !making.dropsChecksums;
+    await this.survey.run(maySkip, this.#isExcluded);
+    const selection: Selection = {
+      isLeftOut: (path) => this.#isLeftOut(path),
+      namesIn: (dir) => this.survey.dueIn(dir),
+    };
+    using phase = monitor.begin("importing", "path");
+    // The mount makes one batch while the next is listed.
+    let adding = Promise.resolve();
+    try {
+      for await (const batch of batchesOf(listing.entries(selection))) {
+        await adding;
+        signal.throwIfAborted();
+        phase.count = making.counts.imported + making.counts.present;
+        if (this.#sample(batch)) await onSample();
+        adding = this.#add(batch);
+        adding.catch(() => {}); // Thrown where it is awaited.
+        if (listing.kind === "stream") await adding;
+      }
+    } finally {
+      await adding;
+    }
+    await this.#directories.finishAll();
+    if (this.#hasGap && this.#deletions) {
+      making.note(null, "nothing is deleted, since not all of the source could be listed");
+    } else await this.#deletions?.run(to);
+    for (const path of this.checksums.untaken()) {
+      if (this.#isExcluded(path)) continue;
+      making.problem(join(to, path), "it has a listed checksum, but the source has no such file");
+    }
+    if (making.workshop !== null) await this.survey.storeFingerprints(this.#listed);
+  }
+
+  /** Returns whether these are the sample's first files. */
+  #sample(batch: readonly Listed[]): boolean {
+    const { sampler } = this, wasEmpty = sampler.isEmpty;
+    for (const one of batch) {
+      if ("location" in one && one.location) sampler.offer(one.path, one.location);
+    }
+    return wasEmpty && !sampler.isEmpty;
+  }
+
+  async #add(batch: readonly Listed[]): Promise<void> {
+    const { making, request: { to } } = this, ends: DirectoryEnd[] = [];
+    const directories = new Map<string, GivenDirectory>(), files: Omit<WantedFile, "link">[] = [];
+    for (const one of batch) {
+      if ("problem" in one) {
+        making.problem(null, `${one.where}: ${one.problem}`);
+        if (one.path === undefined) this.#hasGap = true;
+        else {
+          this.#listed.note(join(to, one.path), false);
+          this.survey.noteRemark(one.path);
+        }
+      } else if ("endOf" in one) ends.push(one);
+      else if (!this.#isExcluded(one.path) && this.#mayBeMade(one)) {
+        const path = join(to, one.path), record = this.#recordOf(one), { inode, data } = one;
+        const baseline = baselineOf(making.nr, one, record);
+        this.#listed.note(path, isDirectory(one));
+        if (isDirectory(one)) directories.set(path, { record, baseline });
+        else files.push({ path, record, baseline, origin: this.#originOf(one), inode, data });
+      }
+    }
+    await this.#directories.ensure(directories, files.map(({ path }) => path));
+    const placed = files.flatMap((file) => {
+      const link = this.#directories.linkOf(file.path);
+      const record = { ...file.record, project: this.#directories.projectOf(file.path) };
+      return link === null ? [] : [{ ...file, link, record }];
+    });
+    // A member of a stream can replace the one before it.
+    const isStream = this.request.listing.kind === "stream";
+    for (const part of isStream ? placed.map((file) => [file]) : [placed]) {
+      await this.#files.add(part);
+    }
+    for (const { endOf, digest } of ends) {
+      const path = join(to, endOf), ino = this.#directories.inoOf(path);
+      if (ino !== null && digest !== null) this.survey.noteDigest(endOf, ino, digest);
+      await this.#directories.finish(path);
+    }
+  }
+
+  #mayBeMade(entry: SourceEntry): boolean {
+    const path = join(this.request.to, entry.path);
+    if (entry.path === "" ? isDirectory(entry) : isUsersPath(path)) return true;
+    this.making.problem(path, "the volume cannot have a file with this name");
+    return false;
+  }
+
+  #recordOf(given: SourceEntry): InodeRecord {
+    const { making } = this, dropped = this.#droppedXattrs;
+    const entry = given.xattrs.some(hasDenial)
+      ? closed(given, "its NFSv4 ACL keeps somebody out")
+      : given;
+    if (entry.flaw !== undefined) making.problem(join(this.request.to, entry.path), entry.flaw);
+    const xattrs = entry.xattrs.filter(([name]) => {
+      if (isImportable(name)) return true;
+      if (dropped.size < MAX_NAMED_XATTRS && !dropped.has(name) && dropped.add(name)) {
+        const what = `the attribute ${name} is left out, here and on all other files`;
+        making.note(join(this.request.to, entry.path), what);
+      }
+      return false;
+    });
+    return making.recordOf({ ...entry, xattrs });
+  }
+
+  /** Null if there is nothing to read. */
+  #originOf({ path, location }: SourceEntry): Origin | null {
+    const { making } = this, checksums = this.checksums.take(path);
+    const complain = (message: string) => making.problem(join(this.request.to, path), message);
+    if (this.checksums.declaresUncheckedBag(path)) {
+      const advice = "import it by itself, or give its manifest with --checksums";
+      making.note(join(this.request.to, parentOf(path)), `this bag is not checked: ${advice}`);
+    }
+    if (location === null) {
+      if (checksums !== undefined) making.counts.unchecked++;
+      return null;
+    }
+    if (checksums === undefined && !this.checksums.isEmpty) {
+      if (this.checksums.isPayload(path)) complain("no manifest of its bag lists it");
+      making.counts.unchecked++;
+    }
+    const origin = { import: making.nr, ...location, checksums };
+    if (location.size > 0) return origin;
+    try {
+      new ListedChecksums(origin).finish();
+    } catch (e) {
+      complain(survivable(e).message);
+    }
+    return null;
+  }
+}
+
+export async function importTree(
+  archive: Archive,
+  request: ImportRequest,
+  tell: (event: ImportEvent) => void,
+): Promise<ImportCounts> {
+  const { listing, to, dryRun } = request, { name, scope, address } = listing;
+  if (to !== "" && !isUsersPath(to)) {
+    throw new FsError(EINVAL, `${to}: nothing can be imported there`);
+  }
+  // An agent that knows only format 1 would take imported files for lost ones.
+  if (await archive.home.format() < 2) {
+    throw new FsError(EINVAL, "importing needs format 2 or later: run `scoutfs archive upgrade`");
+  }
+  using tables = new Tables(archive.spool);
+  const imports = new Imports(archive), sampler = new Sampler(listing);
+  const { nr, earlier, hasOthers } = await identify(imports, listing);
+  const orders = { nr, to, dropsChecksums: request.dropsChecksums ?? false },
+    began = archive.clock.now();
+  const making = new Making(
+    archive,
+    dryRun ? null : await Workshop.open(archive),
+    orders,
+    (event) => {
+      const { kind, path } = event;
+      if (kind === "problem" && path !== null) {
+        sampler.noteProblem(making.inSource(path));
+      }
+      if (path !== null) importer.survey.noteRemark(making.inSource(path));
+      tell(event);
+    },
+  );
+  if (hasOthers && earlier === null) {
+    const what = `${name} does not hold what was imported from there before`;
+    making.note(null, `${what}, and counts as another source: is the right one mounted?`);
+  }
+  const importer: Importer = new Importer(making, tables, request, sampler);
+  await using reader = archive.openSource(address);
+  for (const list of request.lists) await importer.checksums.add(list, reader);
+  const manifests = await importer.checksums.addBags(reader);
+  if (manifests.length > 0) making.note(null, `files are checked by ${manifests.join(", ")}`);
+  const record = { nr, name, scope, address, to, ended: null, problems: 0, holds: earlier?.holds };
+  if (!dryRun) await imports.put(record);
+  await making.workshop?.sweep();
+  // An interrupted run must be known again too.
+  await importer.run(earlier !== null, async () => {
+    if (!dryRun && !record.holds) await imports.put({ ...record, holds: await sampler.holdings() });
+  });
+  if (dryRun) return making.counts;
+  // A restore point that begins after `ended` must find all files committed.
+  await archive.volume.sync();
+  const { problems, imported, updated, deleted } = making.counts;
+  const unseen = earlier?.holds?.sample.filter(([path]) => importer.survey.isSkipped(path));
+  const holds = await sampler.holdings(unseen);
+  const isQuiet = imported + updated + deleted === 0;
+  // A run without news needs no further restore point.
+  const ended = (isQuiet && earlier?.to === to ? earlier.ended : null) ?? archive.clock.now();
+  const checked = isQuiet || listing.kind !== "tree" ? began : undefined;
+  await imports.put({ ...record, ended, checked, problems, holds });
+  return making.counts;
+}
+
+/** Drops the records of the imports from a source, once no file needs it. */
+export async function forgetImports(archive: Archive, source: string, dryRun: boolean) {
+  const imports = new Imports(archive);
+  await archive.volume.sync();
+  const all = await imports.all();
+  const records = all.filter(({ name, scope }) => [name, scope].includes(source));
+  if (records.length === 0) {
+    const above = all.find(({ scope }) => isWithin(source, scope));
+    const advice = above === undefined ? "" : `; to forget ${above.name}, give ${above.scope}`;
+    throw new FsError(ENOENT, `${source}: no import has this source${advice}`);
+  }
+  for (const { nr } of records) {
+    if ((await imports.uncopied(nr)).files === 0) continue;
+    throw new FsError(EBUSY, `${source}: files still need it: see \`scoutfs archive status\``);
+  }
+  if (!dryRun) { for (const { nr } of records) await imports.remove(nr); }
+}

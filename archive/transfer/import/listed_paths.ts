@@ -1,0 +1,39 @@
+/** The paths that this run has met in the source. They are from the volume's root. */
+
+import { escaped, type Tables } from "../../base/tables.ts";
+import { nameOf, parentOf } from "../history/paths.ts";
+
+export const keyOf = (path: string) => [escaped(parentOf(path)), escaped(nameOf(path))];
+
+export class ListedPaths {
+  #lastParent = "";
+
+  /** `isExcluded`: the paths of the volume that are none of the import's business. */
+  constructor(private readonly tables: Tables, readonly isExcluded: (path: string) => boolean) {
+    tables.define(
+      "CREATE TABLE listed(dir, name, isEntered, PRIMARY KEY(dir, name)) WITHOUT ROWID",
+    );
+  }
+
+  /** Unless it `isEntered`, this run does not know what the source has below it. */
+  note(path: string, isEntered: boolean): void {
+    this.tables.run("REPLACE INTO listed VALUES(?, ?, ?)", ...keyOf(path), +isEntered);
+    const parent = parentOf(path);
+    for (let dir = parent; dir !== "" && parent !== this.#lastParent; dir = parentOf(dir)) {
+      this.tables.run("INSERT OR IGNORE INTO listed VALUES(?, ?, 1)", ...keyOf(dir));
+    }
+    this.#lastParent = parent;
+  }
+
+  /** Undefined for a path that was not met. */
+  isEntered(path: string): boolean | undefined {
+    const sql = "SELECT isEntered FROM listed WHERE dir = ? AND name = ?";
+    const [row] = this.tables.lists(sql, ...keyOf(path));
+    return row && row[0] === 1;
+  }
+
+  countIn(dir: string): number {
+    const sql = "SELECT count(*) FROM listed WHERE dir = ? AND name != ''";
+    return this.tables.lists(sql, escaped(dir))[0][0] as number;
+  }
+}

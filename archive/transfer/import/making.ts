@@ -1,0 +1,260 @@
+/** What the parts of an import share: its counts, and looking up, making, updating and removing inodes. */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { ENOSPC, ENOTDIR, EROFS } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { InodeInfo, Link, WholeInode } from "../../../fs/live/volume.ts";
+import { newId } from "../../base/env.ts";
+import { SpoolError, survivable } from "../../base/errors.ts";
+import type { SourceEntry } from "../../base/import_source.ts";
+import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
+import { IMAGINED } from "../build/new_inodes.ts";
+import { namesOf } from "../history/paths.ts";
+import { isRefusal, needsSteps, type Workshop } from "../build/workshop.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeOne, describeOne } from "../../stored/state/inodes.ts";
+import { IMPORTED_VERSION, type Origin } from "../../stored/state/origin.ts";
+import {
+  type Baseline,
+  baselineAttribute,
+  isImportable,
+  isStoredOn,
+  storedBaseline,
+} from "./baseline.ts";
+
+export interface ImportEvent {
+  /** The first three are told only in a dry run. */
+  readonly kind: "imported" | "updated" | "deleted" | "note" | "problem";
+  /** From the volume's root. Null: the message says where. */
+  readonly path: string | null;
+  readonly message: string;
+}
+
+export interface ImportCounts {
+  /** Paths that were made, and the bytes of their files. */
+  imported: number;
+  bytes: number;
+  /** Of those, the paths whose earlier file has given way. */
+  replaced: number;
+  /** Paths that have got the source's new owner, mode or attributes. */
+  updated: number;
+  deleted: number;
+  present: number;
+  /** Files that will not be compared with a checksum, although lists were given. */
+  unchecked: number;
+  problems: number;
+}
+
+export interface WantedFile extends Pick<SourceEntry, "inode" | "data"> {
+  /** From the volume's root. */
+  readonly path: string;
+  readonly link: Link;
+  readonly record: InodeRecord;
+  readonly baseline: Baseline;
+  /** Of a regular file that is not empty. */
+  readonly origin: Origin | null;
+  /** Of a file with `data`: what has its name until that is written. */
+  readonly replaces?: InodeInfo;
+}
+
+export const UNMOUNTED = "a filesystem was mounted there in the source, and is not now";
+export const CONFLICT =
+  "it has changed both in the source and in the volume, and was left as it is: " +
+  "to get the source's, move it away and repeat the import";
+
+interface Orders {
+  /** Of the import. */
+  readonly nr: number;
+  readonly to: string;
+  readonly dropsChecksums: boolean;
+}
+
+/** All that a user can change of a file. */
+const stateOf = ({ ino, dataVersion, size, mtime, mode, uid, gid, xattrs }: InodeInfo): string =>
+  JSON.stringify([
+    ino,
+    `${dataVersion}`,
+    size,
+    mtime,
+    mode,
+    uid,
+    gid,
+    [...xattrs].filter(([name]) => isImportable(name)),
+  ]);
+
+export class Making {
+  readonly nr: number;
+  readonly dropsChecksums: boolean;
+  readonly #to: string;
+  #deviceBytes: number | undefined;
+  readonly counts: ImportCounts = {
+    imported: 0,
+    bytes: 0,
+    replaced: 0,
+    updated: 0,
+    deleted: 0,
+    present: 0,
+    unchecked: 0,
+    problems: 0,
+  };
+
+  /** `workshop` is null in a dry run. */
+  constructor(
+    readonly archive: Archive,
+    readonly workshop: Workshop | null,
+    orders: Orders,
+    private readonly tell: (event: ImportEvent) => void,
+  ) {
+    ({ nr: this.nr, to: this.#to, dropsChecksums: this.dropsChecksums } = orders);
+  }
+
+  /** From the source's root, of a path of the volume that is within the import. */
+  inSource(path: string): string {
+    return this.#to === "" ? path : path.slice(this.#to.length + 1);
+  }
+
+  async deviceBytes(): Promise<number> {
+    return this.#deviceBytes ??= (await this.archive.volume.dataSpace()).total;
+  }
+
+  note(path: string | null, message: string): void {
+    this.tell({ kind: "note", path, message });
+  }
+
+  problem(path: string | null, message: string): void {
+    this.counts.problems++;
+    this.tell({ kind: "problem", path, message });
+  }
+
+  /** Reports the failure of one path, unless all others would fail too: then it ends the import. */
+  fail(path: string, e: unknown): void {
+    const { errno, message } = survivable(e);
+    if (e instanceof SpoolError || errno === ENOSPC || errno === EROFS) throw e;
+    this.problem(path, message);
+  }
+
+  countImported(path: string, bytes: number): void {
+    this.counts.bytes += bytes;
+    this.count("imported", path);
+  }
+
+  count(kind: "imported" | "updated" | "deleted", path: string): void {
+    this.counts[kind]++;
+    if (this.workshop === null) this.tell({ kind, path, message: `would be ${kind}` });
+  }
+
+  async setBaseline(info: InodeInfo, baseline: Baseline): Promise<void> {
+    if (this.workshop === null || isStoredOn(info, baseline)) return;
+    await changeOne(this.archive.volume, { ino: info.ino, set: [baselineAttribute(baseline)] });
+  }
+
+  /** Gives an inode that stays the owner, mode and attributes of `record`, if there is one. */
+  async update(path: string, info: InodeInfo, record: InodeRecord | null, baseline: Baseline) {
+    const { volume } = this.archive, { ino } = info;
+    if (record === null) {
+      this.counts.present++;
+      return await this.setBaseline(info, baseline);
+    }
+    if (this.workshop === null) return this.count("updated", path);
+    const { uid, gid, mode, xattrs } = record, kept = new Set(xattrs.map(([name]) => name));
+    const remove = [...info.xattrs.keys()].filter((name) => isImportable(name) && !kept.has(name));
+    const isOwned = uid === info.uid && gid === info.gid, names = [...kept, ...remove];
+    // An import that ends between these steps must not take them for a user's.
+    await this.setBaseline(info, { ...baseline, access: null, attributes: null });
+    // No mix of the old and the new may admit somebody whom both keep out.
+    const mayMix = !isOwned || names.some((name) => name.startsWith("system."));
+    const closed = info.mode & mode & (mayMix ? 0o700 : 0o7777);
+    if (mayMix || names.length > 0) await volume.setFields(ino, { mode: closed });
+    if (!isOwned) await volume.setFields(ino, { owner: { uid, gid } });
+    const [failure] = names.length === 0 ? [] : await volume.change([{ ino, set: xattrs, remove }]);
+    if (failure && !isRefusal(failure)) throw failure;
+    if (failure) return this.problem(path, `the volume refuses an attribute: ${failure.message}`);
+    await volume.setFields(ino, { mode: mode & 0o7777 });
+    await changeOne(volume, { ino, set: [baselineAttribute(baseline)] });
+    this.count("updated", path);
+  }
+
+  /** A new inode lacks an attribute. That is no change by a user, so each repeat tries and tells again. */
+  async refused(path: string | null, ino: number, why: string): Promise<void> {
+    const info = await describeOne(this.archive.volume, ino), base = storedBaseline(info, this.nr);
+    this.problem(path, why);
+    if (base !== null) await this.setBaseline(info, { ...base, access: null, attributes: null });
+  }
+
+  /** It is moved aside and judged again, since a user may just have written it or taken its name. */
+  async removeIfStill(link: Link, info: InodeInfo): Promise<boolean> {
+    const { volume, random } = this.archive;
+    if (this.workshop === null) return true;
+    const aside = { ...link, name: `.scoutfs-import-${newId(random)}` };
+    await volume.rename(link, aside);
+    const [moved] = await this.find([aside]);
+    const isStill = moved !== null && !(moved instanceof FsError) &&
+      stateOf(moved) === stateOf(info);
+    await (isStill ? volume.remove(aside) : volume.rename(aside, link));
+    return isStill;
+  }
+
+  /** The inode is new, and so are its ctime and crtime: the archive judges its copies by them. */
+  recordOf(entry: Omit<SourceEntry, "path">): InodeRecord {
+    const { mode, uid, gid, rdev, xattrs, target, location } = entry, ms = this.archive.clock.now();
+    const now = [Math.floor(ms / 1000), ms % 1000 * 1e6] as const;
+    return {
+      ino: 0,
+      mode,
+      uid,
+      gid,
+      rdev,
+      size: location?.size ?? 0,
+      version: `${IMPORTED_VERSION}`,
+      atime: storedTime(entry.atime),
+      mtime: storedTime(entry.mtime),
+      ctime: now,
+      crtime: now,
+      links: [],
+      xattrs,
+      target: target ?? undefined,
+    };
+  }
+
+  /** What has each name now; null for nothing. */
+  async find(links: readonly Link[]): Promise<(InodeInfo | null | FsError)[]> {
+    const { volume } = this.archive, real = links.filter(({ parent }) => parent !== IMAGINED);
+    const inos = await volume.lookupAll(real),
+      taken = inos.filter((ino) => typeof ino === "number");
+    const infos = (taken.length === 0 ? [] : await volume.describe(taken)).values();
+    const results = inos.values();
+    return links.map(({ parent }) => {
+      const ino = parent === IMAGINED ? null : results.next().value as number | null | FsError;
+      return typeof ino === "number" ? infos.next().value! : ino;
+    });
+  }
+
+  /** What is at a path from the volume's root. */
+  async findPath(path: string): Promise<InodeInfo | null> {
+    const { volume } = this.archive;
+    let ino: number | null = ROOT_INO;
+    for (const name of namesOf(path)) {
+      ino &&= await volume.lookup({ parent: ino, name }).catch(nullFor(ENOTDIR));
+    }
+    return ino === null ? null : await describeOne(volume, ino);
+  }
+
+  /** `pathOf` names an inode whose attributes are refused. Directories get theirs when they are finished. */
+  async make(
+    inodes: readonly WholeInode[],
+    pathOf?: (i: number) => string,
+  ): Promise<(number | FsError)[]> {
+    const { workshop } = this, made: (number | FsError)[] = [];
+    if (workshop === null || inodes.length === 0) return inodes.map(() => IMAGINED);
+    for (const [i, result] of (await this.archive.volume.make(inodes)).entries()) {
+      const onRefusal = (why: string, ino: number) => this.refused(pathOf?.(i) ?? null, ino, why);
+      made.push(
+        needsSteps(result)
+          ? await workshop.makeInSteps(inodes[i], onRefusal).catch(survivable)
+          : result!,
+      );
+    }
+    return made;
+  }
+}

@@ -1,0 +1,45 @@
+/**
+ * Tells a file that was rewritten with its old size and mtime from one that only got a new name, owner or
+ * attribute. All of these move the ctime alone, so the source's file is compared with the stamp.
+ */
+
+import type { InodeInfo, Range } from "../../../fs/live/volume.ts";
+import { RuntimeDigest } from "../../base/hasher.ts";
+import type { SourceLocation, SourceReader } from "../../base/import_source.ts";
+import { sha256Of } from "../../stored/pack/manifest.ts";
+import { clipped, encodeMap, endOf } from "../../stored/pack/sparse_map.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { trustedStamp } from "../../stored/state/stamp.ts";
+
+const READ_BYTES = 4 << 20;
+
+/** False unless that is proven. Throws if the source's file cannot be read. */
+export async function hasContentsOf(
+  { signal }: Archive,
+  info: InodeInfo,
+  reader: SourceReader,
+  location: SourceLocation,
+): Promise<boolean> {
+  const stamp = trustedStamp(info);
+  if (stamp === null) return false;
+  await using file = await reader.open(location);
+  const buffer = new Uint8Array(Math.min(READ_BYTES, location.size));
+  let data: Range[] | undefined;
+  for (const { offset, bytes, map, sha256 } of stamp.pieces) {
+    const ranges = map === undefined
+      ? [{ offset: 0, length: bytes }]
+      : clipped(data ??= await Array.fromAsync(file.dataRanges()), { offset, length: bytes });
+    if (map !== undefined && sha256Of(encodeMap(ranges, bytes)) !== map.sha256) return false;
+    const digest = new RuntimeDigest();
+    for (const range of ranges) {
+      for (let at = range.offset; at < endOf(range); at += READ_BYTES) {
+        signal.throwIfAborted();
+        const chunk = buffer.subarray(0, endOf(range) - at);
+        await file.read(chunk, offset + at);
+        digest.update(chunk);
+      }
+    }
+    if (digest.finish() !== sha256) return false;
+  }
+  return true;
+}

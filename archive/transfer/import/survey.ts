@@ -1,0 +1,190 @@
+/**
+ * Finds the directories that a repeated import need not look into, at the cost of one `statx` for each
+ * path of the source and one lookup for each directory of the volume.
+ *
+ * A directory that a run has imported without a remark gets a *fingerprint*: a hash of the source's
+ * digest and of its own times and size in the volume, which move with each name that is made or removed.
+ * What a user does to a file in it needs no second look: the volume's change stays in any case.
+ *
+ * Invariants:
+ * - Whatever is unknown, unreadable or was reported counts as changed.
+ * - A fingerprint is stored only if the directory had all the source's names after its times were read.
+ * - One that does not fit goes before the directory is changed: the source may return to its old state.
+ * - Every name of a file with several names is looked at, or a new one could not be linked.
+ */
+
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
+import type { SourceListing } from "../../base/import_source.ts";
+import { escaped, type Tables, unescaped } from "../../base/tables.ts";
+import { join, nameOf, parentOf } from "../history/paths.ts";
+import { changeAll, isDirectory } from "../../stored/state/inodes.ts";
+import { hashOf } from "./baseline.ts";
+import { keyOf, type ListedPaths } from "./listed_paths.ts";
+import type { Making } from "./making.ts";
+
+const FINGERPRINT = `${LOCAL_PREFIX}listed`;
+/** Ends the fingerprint of a directory that has further names in the volume. */
+const MORE = "+";
+
+interface Request {
+  readonly listing: SourceListing;
+  readonly to: string;
+  readonly excludes?: readonly string[] | undefined;
+  readonly deletes?: boolean | undefined;
+}
+
+/** Paths are from the source's root. */
+export class Survey {
+  /** All else that a fingerprint depends on. */
+  #terms = "";
+  #hasUnchanged = false;
+  #maySkip = false;
+
+  constructor(
+    private readonly making: Making,
+    private readonly tables: Tables,
+    private readonly request: Request,
+  ) {
+    tables.define(`CREATE TABLE surveyed(id INTEGER PRIMARY KEY, path, parent);
+      CREATE TABLE unchanged(path TEXT PRIMARY KEY) WITHOUT ROWID;
+      CREATE TABLE due(id INTEGER PRIMARY KEY, dir, name, UNIQUE(dir, name));
+      CREATE INDEX due_in ON due(dir);
+      CREATE TABLE digests(id INTEGER PRIMARY KEY, path, ino, digest);
+      CREATE TABLE remarked(path TEXT PRIMARY KEY) WITHOUT ROWID`);
+  }
+
+  /** Unless it `maySkip`, all counts as changed. */
+  async run(maySkip: boolean, isExcluded: (path: string) => boolean): Promise<void> {
+    const { making, tables, request: { listing, to, excludes = [] } } = this;
+    if (listing.digestOf === undefined) return;
+    // A repair can remove names and leave the times as they are.
+    const repaired = (await making.archive.volume.damage())?.lossyRepairAt ?? 0;
+    this.#terms = JSON.stringify([making.nr, excludes.toSorted(), repaired]);
+    this.#maySkip = maySkip;
+    using phase = making.archive.monitor.begin("looking for changes", "directory");
+    await this.#compare("", await making.findPath(to), isExcluded);
+    const sql = "SELECT * FROM surveyed WHERE id > ? ORDER BY id LIMIT 512";
+    type Row = { id: number; path: string; parent: number };
+    for (let rows: Row[] = []; (rows = tables.all<Row>(sql, rows.at(-1)?.id ?? 0)).length > 0;) {
+      making.archive.signal.throwIfAborted();
+      const paths = rows.map(({ path }) => unescaped(path));
+      const found = await making.find(
+        rows.map(({ parent }, i) => ({ parent, name: nameOf(paths[i]) })),
+      );
+      for (const [i, path] of paths.entries()) await this.#compare(path, found[i], isExcluded);
+      phase.count += rows.length;
+    }
+  }
+
+  async #compare(
+    path: string,
+    info: InodeInfo | FsError | null,
+    isExcluded: (path: string) => boolean,
+  ): Promise<void> {
+    const { making, tables, request: { listing, deletes } } = this;
+    if (info === null || info instanceof FsError || !isDirectory(info)) return this.#setDue(path);
+    let files = 0;
+    const digest = await listing.digestOf!(path, isExcluded, (below, kind) => {
+      if (kind === "single") files++;
+      else if (kind === "linked") this.#setDue(below);
+      else tables.run("INSERT INTO surveyed(path, parent) VALUES(?, ?)", escaped(below), info.ino);
+    });
+    const stored = info.xattrs.get(FINGERPRINT);
+    const wanted = digest === null ? null : this.#fingerprintOf(path, digest, info);
+    const isSame = wanted !== null && (stored === wanted || stored === wanted + MORE);
+    if (!isSame && stored !== undefined && making.workshop !== null) {
+      await changeAll(making.archive.volume, [{ ino: info.ino, remove: [FINGERPRINT] }]);
+    }
+    if (!isSame || !this.#maySkip || (deletes && stored !== wanted)) return this.#setDue(path);
+    tables.run("INSERT INTO unchanged VALUES(?)", escaped(path));
+    this.#hasUnchanged = true;
+    making.counts.present += files + (path === "" || this.#isDue(path) ? 0 : 1);
+  }
+
+  #fingerprintOf(path: string, digest: string, { ino, size, mtime, ctime }: InodeInfo): string {
+    const times = [mtime.sec, mtime.nsec, ctime.sec, ctime.nsec];
+    return hashOf(JSON.stringify([this.#terms, path, digest, ino, size, times]), 32);
+  }
+
+  /** The listing has to come by this path, and so by all above it. */
+  #setDue(path: string): void {
+    for (; path !== "" && !this.#isDue(path); path = parentOf(path)) {
+      this.tables.run("INSERT INTO due(dir, name) VALUES(?, ?)", ...keyOf(path));
+      // The listing counts it.
+      if (this.#isUnchanged(path)) this.making.counts.present--;
+    }
+  }
+
+  #isDue(path: string): boolean {
+    const sql = "SELECT 1 FROM due WHERE dir = ? AND name = ?";
+    return this.tables.lists(sql, ...keyOf(path)).length > 0;
+  }
+
+  #isUnchanged(dir: string): boolean {
+    const sql = "SELECT 1 FROM unchanged WHERE path = ?";
+    return this.#hasUnchanged && this.tables.lists(sql, escaped(dir)).length > 0;
+  }
+
+  /** Whether there is nothing new at or below the path. */
+  isSkipped(path: string): boolean {
+    return (this.#isUnchanged(path) || this.#isUnchanged(parentOf(path))) && !this.#isDue(path);
+  }
+
+  /** The names that are not skipped, or null if the directory has to be read. */
+  dueIn(dir: string): Iterable<string> | null {
+    if (!this.#isUnchanged(dir)) return null;
+    const sql = "SELECT id, name FROM due WHERE dir = ?";
+    return this.tables.paged<{ name: string }>(sql, "id", escaped(dir))
+      .map(({ name }) => unescaped(name));
+  }
+
+  /** For a directory that was listed whole. `ino`: its inode in the volume. */
+  noteDigest(path: string, ino: number, digest: string): void {
+    const sql = "INSERT INTO digests(path, ino, digest) VALUES(?, ?, ?)";
+    this.tables.run(sql, escaped(path), ino, digest);
+  }
+
+  /** The next run has to look at this path again. */
+  noteRemark(path: string): void {
+    for (const one of [path, parentOf(path)]) {
+      this.tables.run("INSERT OR IGNORE INTO remarked VALUES(?)", escaped(one));
+    }
+  }
+
+  /** Call it when the run has changed all that it will. */
+  async storeFingerprints(listed: ListedPaths): Promise<void> {
+    const { volume, signal } = this.making.archive;
+    const sql = "SELECT * FROM digests WHERE path NOT IN remarked";
+    type Row = { path: string; ino: number; digest: string };
+    for (const rows of this.tables.pages<Row>(sql, "id")) {
+      signal.throwIfAborted();
+      const changes: InodeChange[] = [];
+      for (const [i, info] of (await volume.describe(rows.map(({ ino }) => ino))).entries()) {
+        if (info instanceof FsError) continue;
+        const path = unescaped(rows[i].path);
+        const end = await this.#compareNames(path, info.ino, listed).catch(nullFor(ENOENT));
+        const value = this.#fingerprintOf(path, rows[i].digest, info) + end;
+        if (end === null || info.xattrs.get(FINGERPRINT) === value) continue;
+        changes.push({ ino: info.ino, set: [[FINGERPRINT, value]] });
+      }
+      await changeAll(volume, changes);
+    }
+  }
+
+  /** Returns how the fingerprint ends, or null if a name of the source is missing. */
+  async #compareNames(path: string, ino: number, listed: ListedPaths): Promise<string | null> {
+    const dir = join(this.request.to, path);
+    let missing = listed.countIn(dir), end = "";
+    for await (const entries of this.making.archive.volume.list(ino)) {
+      for (const { name } of entries) {
+        if (listed.isEntered(join(dir, name)) !== undefined) missing--;
+        else if (!listed.isExcluded(join(dir, name))) end = MORE;
+      }
+    }
+    return missing === 0 ? end : null;
+  }
+}

@@ -1,0 +1,166 @@
+/**
+ * The keeper's side of sharing a pass: it runs ahead of the pass, hands the files that are due to the
+ * movers, and lets a batch through when its jobs are gone.
+ *
+ * Invariant: jobs are only help. The pass then looks at each file itself and copies what is left, so a
+ * job that is lost, done twice or done badly costs time and nothing else.
+ */
+
+import type { Position } from "../../../fs/live/volume.ts";
+import { uncopiedSince } from "../../stored/copies/retries.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+import { newId } from "../../base/env.ts";
+import { slowestMs } from "../../base/slowest.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import type { Folder } from "./folder.ts";
+import { type Job, jobsFolder, jobsFor, linkOf } from "./jobs.ts";
+import type { Member } from "./member.ts";
+
+const POLL_MS = 100;
+/** Batches between the pass and the jobs: they bound the keeper's memory. */
+const MAX_AHEAD = 256;
+/** Open jobs are taken back when no mover has had a job for so long. */
+const UNWANTED_MS = 5000;
+/** A mover that lives and reads nothing for so long hangs, unless it is storing packs. */
+const STALLED_MS = 1_800_000;
+/** A pack is sent, sent on by a gateway, and read back, and each can take its time on a slow line. */
+const TRANSFERS = 3;
+/** A new agent can claim a job before the keeper has seen its entry. */
+const UNKNOWN_MS = 2000;
+
+export interface Due {
+  readonly files: readonly Subject[];
+  /** Committed before they were surveyed. */
+  readonly committedSeq: number;
+  /** The pass is to end with this batch. */
+  readonly isLast: boolean;
+}
+
+interface Batch {
+  readonly entries: Position[];
+  readonly oldest: number | null;
+  /** Names of its jobs that are not done. */
+  jobs: string[];
+}
+
+/** For one walk. */
+export class Dispatcher {
+  readonly #folder: Folder;
+  readonly #id: string;
+  readonly #batches: Batch[] = [];
+  /** Jobs that are not in the folder yet. */
+  readonly #unsent: [name: string, job: Job][] = [];
+  /** By the id of a mover that has jobs. */
+  #progress = new Map<string, { state: string; stillMs: number }>();
+  #open = 0;
+  #count = 0;
+  #unwantedMs = 0;
+  #hasGivenUp = false;
+
+  constructor(private readonly archive: Archive, private readonly member: Member) {
+    this.#folder = jobsFolder(archive);
+    this.#id = newId(archive.random);
+  }
+
+  /** The batches of `walk`, each once the movers are through with it. */
+  async *ahead(walk: AsyncIterable<Position[]>, dueOf: (entries: Position[]) => Promise<Due>) {
+    // What movers still do for an earlier keeper or pass would be done twice.
+    while ((await this.#sweep()).size > 0) await this.archive.clock.sleep(POLL_MS);
+    try {
+      for await (const entries of walk) {
+        const due = this.member.hasMovers && !this.#hasGivenUp ? await dueOf(entries) : null;
+        this.#batches.push(this.#plan(entries, due));
+        if (due?.isLast) break;
+        yield* this.#until(() => this.#wantsMore);
+      }
+      yield* this.#until(() => this.#batches.length === 0);
+    } finally {
+      const left = this.#batches.flatMap((batch) => batch.jobs);
+      await Promise.allSettled(left.map((name) => this.#folder.remove(name)));
+    }
+  }
+
+  get #movers(): number {
+    return 1 + this.member.peers.values().filter((peer) => peer.takesJobs).toArray().length;
+  }
+
+  get #wantsMore(): boolean {
+    return this.#unsent.length === 0 && this.#batches.length < MAX_AHEAD;
+  }
+
+  /** Only the keeper has the tapes, from which an offline file might have to be read. */
+  #plan(entries: Position[], due: Due | null): Batch {
+    const { archive } = this;
+    const files = due?.files.filter(({ info, verdict }) =>
+      info.offlineBlocks === 0 &&
+      verdict?.copies.every((name) => !archive.targets.get(name)!.media)
+    ) ?? [];
+    const jobs = jobsFor(archive, files, due?.committedSeq ?? 0, this.#movers).map((job) => {
+      const name = `${this.#id}-${`${this.#count++}`.padStart(9, "0")}`;
+      this.#unsent.push([name, job]);
+      return name;
+    });
+    const times = files.map(({ info }) => uncopiedSince(info));
+    return { entries, jobs, oldest: jobs.length > 0 ? Math.min(...times) : null };
+  }
+
+  async *#until(isEnough: () => boolean): AsyncIterable<Position[]> {
+    const { clock, monitor } = this.archive, batches = this.#batches;
+    for (;;) {
+      await this.#send();
+      while (batches[0]?.jobs.length === 0) yield batches.shift()!.entries;
+      if (isEnough()) return;
+      monitor.since.oldestUncopied = batches[0].oldest;
+      await clock.sleep(POLL_MS);
+      const left = await this.#sweep();
+      for (const [name] of this.#unsent) left.add(name);
+      for (const batch of batches) batch.jobs = batch.jobs.filter((name) => left.has(name));
+    }
+  }
+
+  /** Keeps two jobs open for each mover. */
+  async #send(): Promise<void> {
+    for (; this.#unsent.length > 0 && this.#open < 2 * this.#movers; this.#open++) {
+      const [name, job] = this.#unsent.shift()!;
+      await this.#folder.add(name, linkOf(job));
+    }
+  }
+
+  /** Removes the jobs that nobody will do, and returns the names of the others. */
+  async #sweep(): Promise<Set<string>> {
+    const all = [...(await this.#folder.list()).keys()], left = new Set<string>();
+    const movers = new Set(all.flatMap((name) => name.split(".")[1] ?? []));
+    const lost = this.#lostAmong(movers);
+    this.#unwantedMs = movers.size > 0 || all.length === 0 ? 0 : this.#unwantedMs + POLL_MS;
+    this.#hasGivenUp ||= this.#unwantedMs >= UNWANTED_MS;
+    if (this.#hasGivenUp) this.#unsent.length = 0;
+    this.#open = 0;
+    for (const name of all) {
+      const [job, mover] = name.split("."), isOpen = mover === undefined;
+      if (isOpen ? this.#hasGivenUp : lost.has(mover)) await this.#folder.remove(name);
+      else {
+        left.add(job);
+        if (isOpen) this.#open++;
+      }
+    }
+    return left;
+  }
+
+  #lostAmong(movers: ReadonlySet<string>): Set<string> {
+    const { member, archive: { monitor } } = this, before = this.#progress;
+    const own = { copied: monitor.done.copied.bytes, storing: monitor.storingBytes };
+    const lost = new Set<string>();
+    this.#progress = new Map();
+    for (const id of movers) {
+      const { copied, storing = 0 } = (id === member.id ? own : member.peers.get(id)) ?? {};
+      const known = before.get(id), state = `${copied} ${storing}`;
+      const stillMs = known?.state === state ? known.stillMs + POLL_MS : 0;
+      this.#progress.set(id, { state, stillMs });
+      const mostMs = copied === undefined
+        ? UNKNOWN_MS
+        : STALLED_MS + TRANSFERS * slowestMs(storing);
+      if (stillMs >= mostMs) lost.add(id);
+    }
+    return lost;
+  }
+}

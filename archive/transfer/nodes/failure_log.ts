@@ -1,0 +1,168 @@
+/**
+ * The recent failures of each host's agents, kept in the volume: the file `.archive/log/HOST` has an
+ * attribute for each.
+ *
+ * Invariants:
+ * - Each kind has a bound of its own, in memory and in the volume. A million files that fail do not
+ *   push out the alert that says why.
+ * - What cannot be written now, because the mount is gone or full, is written later.
+ */
+
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { S_IFREG } from "../../../format/linux.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { Concern, Monitor } from "../../base/monitor.ts";
+import { type Archive, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
+import { changeOne, describeOne, ensure } from "../../stored/state/inodes.ts";
+import { Folder } from "./folder.ts";
+
+export const KEPT_OF_A_KIND = 200;
+const FOLDER = "log", PREFIX = `${LOCAL_PREFIX}failure.`;
+const MAX_CHARS = 1000;
+/** A line that comes again within this time is counted, and gets no entry of its own. */
+const REPEAT_MS = 3_600_000;
+
+/** Times are milliseconds since 1970, by the agent's clock. */
+export interface LoggedFailure {
+  readonly first: number;
+  last: number;
+  count: number;
+  readonly pid: number;
+  readonly level: "error" | "warning";
+  readonly message: string;
+  readonly concern?: Concern;
+  /** Of an alert that has ended. Unless `isResolved`, the agent has only stopped looking. */
+  end?: { readonly at: number; readonly isResolved: boolean };
+}
+
+const alertOf = ({ concern }: LoggedFailure): string | undefined =>
+  concern && "alert" in concern ? concern.alert : undefined;
+
+const kindOf = (failure: LoggedFailure): string =>
+  alertOf(failure) !== undefined ? "alert" : failure.concern ? "file" : "other";
+
+/** The failures of each kind, the latest first. */
+const byKind = (failures: Iterable<LoggedFailure>): LoggedFailure[][] =>
+  [...Map.groupBy(failures, kindOf).values()].map((all) => all.sort((a, b) => b.last - a.last));
+
+const surplusOf = (failures: Iterable<LoggedFailure>): LoggedFailure[] =>
+  byKind(failures).flatMap((all) => all.slice(KEPT_OF_A_KIND));
+
+/** The reason stands at the end, behind a path of any length. */
+function shortened(message: string): string {
+  const chars = [...message], half = MAX_CHARS / 2;
+  if (chars.length <= MAX_CHARS) return message;
+  return `${chars.slice(0, half).join("")}…${chars.slice(-half).join("")}`;
+}
+
+const failuresIn = ({ xattrs }: InodeInfo): LoggedFailure[] =>
+  [...xattrs].filter(([name]) => name.startsWith(PREFIX)).map(([, value]) => JSON.parse(value));
+
+const nameOf = ({ first }: LoggedFailure): string => PREFIX + first;
+
+/** Takes the errors and warnings of one process from its monitor. It outlives a mount. */
+export class FailureLog {
+  readonly #all = new Set<LoggedFailure>();
+  readonly #byMessage = new Map<string, LoggedFailure>();
+  readonly #unwritten = new Set<LoggedFailure>();
+  #newest = 0;
+
+  constructor(
+    private readonly monitor: Monitor,
+    private readonly now: () => number,
+    private readonly writer: { readonly host: string; readonly pid: number },
+  ) {
+    monitor.listener = {
+      logged: (line, concern) => this.#add(line, concern),
+      cleared: (subject) => this.#endAlerts((alert) => alert === subject, true),
+    };
+  }
+
+  #add(line: string, concern?: Concern): void {
+    const level = (["error", "warning"] as const).find((word) => line.startsWith(`${word}: `));
+    if (level === undefined) return;
+    if (concern && "alert" in concern) this.#endAlerts((alert) => alert === concern.alert, false);
+    const message = shortened(line.slice(level.length + 2)), now = this.now();
+    const known = this.#byMessage.get(message);
+    if (known !== undefined && Math.abs(now - known.last) < REPEAT_MS) {
+      known.count++;
+      known.last = now;
+      delete known.end;
+      return void this.#unwritten.add(known);
+    }
+    // The time names the attribute, so no two may have the same.
+    const isTaken = now <= this.#newest && now > this.#newest - REPEAT_MS;
+    const first = this.#newest = isTaken ? this.#newest + 1 : now, { pid } = this.writer;
+    const failure = {
+      first,
+      last: first,
+      count: 1,
+      pid,
+      level,
+      message,
+      ...concern && { concern },
+    };
+    this.#all.add(failure);
+    this.#byMessage.set(message, failure);
+    this.#unwritten.add(failure);
+    if (this.#all.size > 6 * KEPT_OF_A_KIND) this.#forgetSurplus();
+  }
+
+  #forgetSurplus(): void {
+    for (const failure of surplusOf(this.#all)) {
+      this.#all.delete(failure);
+      this.#unwritten.delete(failure);
+      if (this.#byMessage.get(failure.message) === failure) this.#byMessage.delete(failure.message);
+    }
+  }
+
+  #endAlerts(isMeant: (alert: string) => boolean, isResolved: boolean): void {
+    for (const failure of this.#all) {
+      const alert = alertOf(failure);
+      if (alert === undefined || failure.end !== undefined || !isMeant(alert)) continue;
+      failure.end = { at: this.now(), isResolved };
+      this.#unwritten.add(failure);
+    }
+  }
+
+  /** Makes no call unless there is something new. */
+  async write({ volume, home }: Archive): Promise<void> {
+    this.#endAlerts((alert) => !this.monitor.alerts.has(alert), false);
+    if (this.#unwritten.size === 0) return;
+    const parent = await ensure(volume, { parent: home.ino, name: FOLDER }, PRIVATE_DIRECTORY);
+    const name = encodeURIComponent(this.writer.host);
+    const ino = await ensure(volume, { parent, name }, S_IFREG | 0o600);
+    const stored = failuresIn(await describeOne(volume, ino)), due = [...this.#unwritten];
+    const all = new Map([...stored, ...due].map((failure) => [nameOf(failure), failure]));
+    const surplus = new Set(surplusOf(all.values()).map(nameOf));
+    const set = due.filter((failure) => !surplus.has(nameOf(failure)))
+      .map((failure) => [nameOf(failure), JSON.stringify(failure)] as const);
+    this.#unwritten.clear();
+    try {
+      await changeOne(volume, {
+        ino,
+        set,
+        remove: stored.map(nameOf).filter((n) => surplus.has(n)),
+      });
+    } catch (e) {
+      for (const failure of due) if (this.#all.has(failure)) this.#unwritten.add(failure);
+      throw e;
+    }
+  }
+}
+
+export interface HostLog {
+  readonly host: string;
+  readonly failures: LoggedFailure[];
+  /** Failures before this time may have been pushed out. Null: none was. */
+  readonly isCompleteSince: number | null;
+}
+
+export async function* readFailureLogs(archive: Archive): AsyncIterable<HostLog> {
+  for (const [name, ino] of await new Folder(archive, FOLDER).list()) {
+    const failures = failuresIn(await describeOne(archive.volume, ino));
+    const oldest = byKind(failures).flatMap((all) => all.at(KEPT_OF_A_KIND - 1)?.last ?? []);
+    const isCompleteSince = oldest.length === 0 ? null : Math.max(...oldest);
+    yield { host: decodeURIComponent(name), failures, isCompleteSince };
+  }
+}

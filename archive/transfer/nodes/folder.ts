@@ -1,0 +1,42 @@
+/** A directory in Home through which agents pass names to each other. Losing one loses nothing. */
+
+import { EEXIST, ENOENT } from "../../../format/errno.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { NewInode } from "../../../fs/live/volume.ts";
+import { type Archive, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
+import { ensure } from "../../stored/state/inodes.ts";
+
+export class Folder {
+  constructor(private readonly archive: Archive, private readonly name: string) {}
+
+  #find(): Promise<number | null> {
+    return this.archive.volume.lookup({ parent: this.archive.home.ino, name: this.name });
+  }
+
+  /** Inodes by name. Reading a directory that has not changed makes no node commit. */
+  async list(): Promise<Map<string, number>> {
+    const dir = await this.#find();
+    const entries = dir === null ? [] : await Array.fromAsync(this.archive.volume.list(dir));
+    return new Map(entries.flat().map(({ name, ino }) => [name, ino]));
+  }
+
+  async add(name: string, inode: NewInode): Promise<void> {
+    const { volume, home } = this.archive;
+    const parent = await ensure(volume, { parent: home.ino, name: this.name }, PRIVATE_DIRECTORY);
+    // ENOENT: another agent has taken it already.
+    await volume.create({ parent, name }, inode).catch(nullFor(ENOENT, EEXIST));
+  }
+
+  /** Of several agents that try, one gets true. */
+  async rename(from: string, to: string): Promise<boolean> {
+    const parent = await this.#find();
+    return parent !== null &&
+      await this.archive.volume.rename({ parent, name: from }, { parent, name: to })
+          .catch(nullFor(ENOENT, EEXIST)) !== null;
+  }
+
+  async remove(name: string): Promise<void> {
+    const parent = await this.#find();
+    if (parent !== null) await this.archive.volume.remove({ parent, name }).catch(nullFor(ENOENT));
+  }
+}

@@ -1,0 +1,71 @@
+/**
+ * Jobs: lists of files to copy. Each is a symbolic link `.archive/jobs/NAME`, which is made with its
+ * contents in one call. An agent claims it by renaming it to `NAME.AGENT`, and removes it when done.
+ */
+
+import { S_IFLNK } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { Folder } from "./folder.ts";
+
+/** Of a link's 4,095 bytes, what the numbers may take. */
+const MAX_CHARS = 3000;
+/** A smaller job would not be worth its three commits. */
+const LEAST_BYTES = 16 << 20;
+const LEAST_FILES = 256;
+
+export interface Job {
+  /** What the keeper's rules ask for. An agent whose rules differ leaves the file alone. */
+  readonly targets: string;
+  /** Committed when the keeper looked; a file that changed later has not settled. */
+  readonly seq: number;
+  /** Ascending inode numbers, each as the step from the one before. */
+  readonly steps: number[];
+}
+
+export const jobsFolder = (archive: Archive): Folder => new Folder(archive, "jobs");
+
+export const targetsOf = ({ verdict }: Subject): string =>
+  verdict?.copies.toSorted().join(",") ?? "";
+
+export function inodesOf({ steps }: Job): { ino: number }[] {
+  let ino = 0;
+  return steps.map((step) => ({ ino: ino += step }));
+}
+
+export const linkOf = (job: Job) => ({ mode: S_IFLNK | 0o777, target: JSON.stringify(job) });
+
+/** Null if it was withdrawn, or is nothing that this version knows. */
+export async function readJob({ volume }: Archive, ino: number): Promise<Job | null> {
+  const [info] = await volume.describe([ino]);
+  const text = info instanceof FsError ? "" : info.target ?? "";
+  const isJob = /^\{"targets":"[\w,-]+","seq":(0|[1-9]\d*),"steps":\[[1-9]\d*(,[1-9]\d*)*\]\}$/;
+  return isJob.test(text) ? JSON.parse(text) : null;
+}
+
+/**
+ * None if the files are too few to be worth it. Each job gets a share of what is left, so that the last
+ * ones are short and all movers end together.
+ */
+export function jobsFor(archive: Archive, files: Subject[], seq: number, movers: number): Job[] {
+  const least = Math.min(LEAST_BYTES, archive.policy.packBytes), jobs: Job[] = [];
+  let left = files.reduce((sum, { info }) => sum + info.size, 0);
+  if (left <= least && files.length < LEAST_FILES) return [];
+  const sorted = files.toSorted((a, b) => a.info.ino - b.info.ino);
+  for (const [targets, group] of Map.groupBy(sorted, targetsOf)) {
+    let room = 0, chars = 0, last = 0;
+    for (const { info: { ino, size } } of group) {
+      if (room <= 0 || chars > MAX_CHARS) {
+        jobs.push({ targets, seq, steps: [] });
+        [room, chars, last] = [Math.max(least, left / (4 * movers)), targets.length, 0];
+      }
+      jobs.at(-1)!.steps.push(ino - last);
+      chars += `${ino - last},`.length;
+      room -= size;
+      left -= size;
+      last = ino;
+    }
+  }
+  return jobs;
+}

@@ -1,0 +1,231 @@
+/**
+ * One agent among the others: it shows that it lives, strikes off those that do not, and takes the
+ * next term when nobody has the latest.
+ *
+ * Invariants:
+ * - Silence is counted in this agent's own looks, never read from a clock.
+ * - A wrong verdict costs work and no data: the agent that was struck off enters again.
+ * - An agent that is alone, where locks hold everywhere, writes nothing while it is idle.
+ */
+
+import { EVERYWHERE } from "../../../fs/live/volume.ts";
+import { newId, renewed } from "../../base/env.ts";
+import { survivable } from "../../base/errors.ts";
+import type { Agent } from "../agent.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import type { Entry } from "../../stored/state/home_values.ts";
+import { latestTerm, takeTermAfter, type Term } from "../../stored/state/term.ts";
+import {
+  holdLock,
+  holdMuteLock,
+  lifeOf,
+  owesBeats,
+  readRoster,
+  removeEntry,
+  writeEntry,
+} from "./roster.ts";
+
+/** Between two calls of `look`. */
+export const LOOK_MS = 500;
+const BEATS_PER_TAKEOVER = 4;
+/** An entry tells of a wait that has lasted so long. Shorter ones would have it written all the time. */
+export const TOLD_WAIT_MS = 3000;
+/** The entry follows the time of the oldest waiter, and the words of alerts, in steps of this size. */
+const STEP_MS = 10_000;
+/** All agents read all entries, so these are kept small. */
+const MAX_ALERTS = 8, MAX_ALERT_CHARS = 300;
+
+export interface Identity {
+  readonly host: string;
+  readonly pid: number;
+  /** It serves its own waiters and nothing else. */
+  readonly stageOnly: boolean;
+}
+
+/** `names` may leave the domain out. */
+export const isAmongHosts = (host: string, names: readonly string[]): boolean =>
+  names.some((name) => `${host}.`.toLowerCase().startsWith(`${name}.`.toLowerCase()));
+
+export class Member implements AsyncDisposable {
+  readonly id: string;
+  /** The other agents, as of the last look. */
+  peers = new Map<string, Entry>();
+  /** While this agent is the keeper, as far as it knows. */
+  term: Term | null = null;
+  hasJobs = false;
+  #hasLooked = false;
+  #lock: AsyncDisposable | null = null;
+  #muteLock: AsyncDisposable | null = null;
+  #beat = 0;
+  #sinceBeatMs = 0;
+  #keeperlessMs = 0;
+  /** By id, since the beat changed. */
+  readonly #silentMs = new Map<string, number>();
+
+  constructor(private readonly first: Agent, private readonly identity: Identity) {
+    this.id = newId(first.random);
+  }
+
+  private get archive(): Archive {
+    return renewed(this.first);
+  }
+
+  get hasMovers(): boolean {
+    return this.peers.values().some((peer) => peer.takesJobs);
+  }
+
+  /** The keeper does. Without one that can, every agent does: doing it twice does no harm. */
+  get servesRequests(): boolean {
+    if (this.term !== null) return true;
+    return this.#hasLooked &&
+      !this.peers.values().some((peer) => peer.term > 0 && peer.knowsRequests);
+  }
+
+  /** `isReady`: nothing of an earlier term is still at work. */
+  async look(isReady: boolean): Promise<void> {
+    try {
+      await this.#look(isReady);
+    } catch (e) {
+      survivable(e);
+      this.#muteLock ??= await holdMuteLock(this.archive);
+      throw e;
+    }
+    await this.#muteLock?.[Symbol.asyncDispose]();
+    this.#muteLock = null;
+  }
+
+  async #look(isReady: boolean): Promise<void> {
+    const { archive } = this;
+    this.#lock ??= await holdLock(archive, this.id);
+    // In this order: an agent names a term in its entry before it takes it.
+    const latest = (await latestTerm(archive))?.nr ?? 0, roster = await readRoster(archive);
+    const own = roster.get(this.id), scope = await archive.volume.lockScope();
+    roster.delete(this.id);
+    if (this.term?.nr !== latest) this.depose();
+    if (this.term !== null && !this.#mayKeep) this.#resign();
+    await this.#strikeOffDead(roster, scope, own === undefined);
+    this.peers = roster;
+    const hasKeeper = this.term !== null ||
+      roster.values().some(({ term }) => term >= Math.max(1, latest));
+    if (!hasKeeper && isReady && this.#mayKeep) return await this.#takeOver(latest, scope);
+    this.#hasLooked = true;
+    this.#watchKeeper(hasKeeper);
+    await this.#keepEntry(own, scope);
+  }
+
+  /** A later term exists. */
+  depose(): void {
+    if (this.term !== null) this.archive.monitor.log("warning: another process is the keeper now");
+    this.term = null;
+  }
+
+  #resign(): void {
+    this.archive.monitor.log("this agent is no longer the keeper: `keeper` does not name its host");
+    this.term = null;
+  }
+
+  get #mayKeep(): boolean {
+    const { keepers } = this.archive.policy, { host, stageOnly } = this.identity;
+    return !stageOnly && (keepers === null || isAmongHosts(host, keepers));
+  }
+
+  /** The keeper and a newcomer look at all agents; the others only at the keeper. */
+  async #strikeOffDead(roster: Map<string, Entry>, scope: string, isNew: boolean): Promise<void> {
+    const { archive } = this, silences = new Map(this.#silentMs);
+    this.#silentMs.clear();
+    for (const [id, entry] of roster) {
+      if (!isNew && this.term === null && entry.term === 0) continue;
+      const isSilent = owesBeats(entry) && entry.beat === this.peers.get(id)?.beat;
+      const silentMs = isSilent ? (silences.get(id) ?? 0) + LOOK_MS : 0;
+      const hasEnded = await lifeOf(archive, id, entry, scope) === "ended";
+      this.#silentMs.set(id, silentMs);
+      if (!hasEnded && silentMs < archive.policy.takeoverMs) continue;
+      if (!hasEnded) {
+        archive.monitor.log(`warning: the agent on ${entry.host} (pid ${entry.pid}) is silent`);
+      }
+      await removeEntry(archive, id);
+      roster.delete(id);
+    }
+  }
+
+  async #takeOver(latest: number, scope: string): Promise<void> {
+    await this.#write(latest + 1, scope);
+    try {
+      this.term = await takeTermAfter(this.archive, latest);
+    } finally {
+      // Also after a failure: the others would wait for this agent to be the keeper.
+      if (this.term === null) await this.#write(0, scope);
+    }
+    if (this.term === null) return;
+    this.archive.monitor.log(`this agent is the keeper (term ${this.term.nr})`);
+    this.#watchKeeper(true);
+  }
+
+  #watchKeeper(hasKeeper: boolean): void {
+    const { monitor, policy: { keepers, takeoverMs } } = this.archive;
+    this.#keeperlessMs = hasKeeper || this.identity.stageOnly ? 0 : this.#keeperlessMs + LOOK_MS;
+    if (this.#keeperlessMs < takeoverMs) return monitor.clear("keeper");
+    const advice = keepers === null || this.#mayKeep
+      ? "restart this agent"
+      : `add ${this.identity.host} to \`keeper\`, or start one on ${keepers.join(" or ")}`;
+    monitor.raise("keeper", `no agent is the keeper, and nothing is copied: ${advice}`);
+  }
+
+  async #keepEntry(own: Entry | undefined, locks: string): Promise<void> {
+    const term = this.term?.nr ?? 0, isBusy = term > 0 || this.hasJobs;
+    this.#sinceBeatMs += LOOK_MS;
+    // Without locks even a lone agent beats, for `status` on other nodes.
+    const isWatched = this.peers.size > 0 || locks !== EVERYWHERE;
+    const isDue = isWatched && owesBeats({ isBusy, locks }) &&
+      this.#sinceBeatMs * BEATS_PER_TAKEOVER >= this.archive.policy.takeoverMs;
+    const isCurrent = own?.term === term && own.isBusy === isBusy && own.locks === locks &&
+      this.#tellsTroubles(own);
+    if (isDue || !isCurrent) await this.#write(term, locks);
+  }
+
+  get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince" | "lacksBytes" | "lacksRoom">> {
+    const { clock, monitor: { alerts, since: { oldestWaiter } } } = this.archive;
+    const isLong = oldestWaiter !== null && clock.now() - oldestWaiter >= TOLD_WAIT_MS;
+    return {
+      alerts: [...alerts.values().take(MAX_ALERTS)].map((line) => line.slice(0, MAX_ALERT_CHARS)),
+      waitingSince: isLong ? oldestWaiter : null,
+      lacksBytes: this.first.staging.lackAt(clock.now()),
+      lacksRoom: this.first.staging.lacksRoomAt(clock.now()),
+    };
+  }
+
+  /** The words of a standing alert may change with each try; only a new count is told at once. */
+  #tellsTroubles(own: Entry): boolean {
+    const { alerts, waitingSince, lacksBytes, lacksRoom } = this.#troubles;
+    const areAlertsTold = own.alerts?.length === alerts.length &&
+      (this.#sinceBeatMs < STEP_MS || own.alerts.every((line, i) => line === alerts[i]));
+    return areAlertsTold && own.lacksBytes === lacksBytes && own.lacksRoom === lacksRoom &&
+      Math.abs((own.waitingSince ?? 0) - (waitingSince ?? 0)) < STEP_MS;
+  }
+
+  async #write(term: number, locks: string): Promise<void> {
+    const { archive, identity: { host, pid, stageOnly } } = this;
+    await writeEntry(archive, this.id, {
+      host,
+      pid,
+      locks,
+      term,
+      takesJobs: !stageOnly,
+      isBusy: term > 0 || this.hasJobs,
+      beat: ++this.#beat,
+      at: archive.clock.now(),
+      copied: archive.monitor.done.copied.bytes,
+      storing: archive.monitor.storingBytes,
+      knowsRequests: true,
+      ...this.#troubles,
+    });
+    this.#sinceBeatMs = 0;
+  }
+
+  /** The entry may stay, as after a crash: the mount can be gone. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled([removeEntry(this.archive, this.id)]);
+    await this.#muteLock?.[Symbol.asyncDispose]();
+    await this.#lock?.[Symbol.asyncDispose]();
+  }
+}

@@ -1,0 +1,130 @@
+/**
+ * Waiters whose data only the keeper can read. Their agent makes an empty file
+ * `.archive/requests/INODE.OFFSET.AGENT`, which the keeper's stager takes for a waiter of its own. The
+ * keeper answers a final failure by appending `.failed`; staged data wakes the waiter by itself.
+ *
+ * Invariant: a request stands as long as its waiter does, so a new keeper finds it.
+ */
+
+import { EIO } from "../../../format/errno.ts";
+import { S_IFREG } from "../../../format/linux.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { nameOf, type Subject } from "../../stored/copies/survey.ts";
+import type { Waiters } from "../stage/waiter_service.ts";
+import type { Waiter } from "../stage/waits.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { stampForStaging } from "../../stored/state/stamp.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { renewed } from "../../base/env.ts";
+import { Folder } from "./folder.ts";
+import type { Member } from "./member.ts";
+
+const FAILED = ".failed";
+const REQUEST = /^(\d+)\.(\d+)\.([0-9a-f]{16})(\.failed)?$/;
+
+interface Request {
+  readonly name: string;
+  readonly ino: number;
+  readonly offset: number;
+}
+
+/** What a stager serves, in place of its mount's waiters. */
+export class Relay implements Waiters {
+  readonly #folder: Folder;
+  /** This agent's, by name. */
+  readonly #asked = new Map<string, { waiter: Waiter; path: string }>();
+  /** Those of others, while this agent is the keeper. */
+  #requests: Request[] = [];
+  /** Agents that had requests and no entry at the last look. */
+  #strangers = new Set<string>();
+
+  constructor(private readonly first: Archive, private readonly member: Member) {
+    this.#folder = new Folder(first, "requests");
+  }
+
+  private get archive(): Archive {
+    return renewed(this.first);
+  }
+
+  get #elsewhere(): string[] {
+    const all = [...this.archive.targets.values()];
+    return all.filter((t) => t instanceof ElsewhereTarget).map((t) => t.name);
+  }
+
+  async waiters(): Promise<Waiter[]> {
+    const relayed = this.#requests.map(({ ino, offset }): Waiter => (
+      { ino, offset, needsAll: false, uid: null, isRelayed: true }
+    ));
+    // Of two that wait for one block the later counts, and the rules have let a request pass.
+    return [...await this.archive.volume.waiters(), ...relayed];
+  }
+
+  async failWaiters(ino: number, errno: number, offset?: number): Promise<void> {
+    await this.archive.volume.failWaiters(ino, errno, offset);
+    // Other errors are what this node's rules or devices have to say.
+    if (errno !== EIO) return;
+    const isMeant = (one: Request) => one.ino === ino && one.offset === (offset ?? one.offset);
+    for (const { name } of this.#requests.filter(isMeant)) {
+      await this.#folder.rename(name, name + FAILED);
+    }
+    this.#requests = this.#requests.filter((request) => !isMeant(request));
+  }
+
+  /** The stager could not serve a waiter now. Returns whether the keeper is asked to. */
+  async postponed(file: Subject, waiter: Waiter): Promise<boolean> {
+    const stamp = stampForStaging(file.info);
+    const name = `${waiter.ino}.${waiter.offset}.${this.member.id}`;
+    if (this.#elsewhere.length === 0 || stamp === null) return false;
+    if (this.#asked.has(name)) return true;
+    const copies = await Copies.of(this.archive), packs = await copies.packsOf(stamp);
+    if (!packs.some((p) => p === null || this.#elsewhere.some((n) => copies.belongs(n, p)))) {
+      return false;
+    }
+    this.#asked.set(name, { waiter, path: nameOf(file) });
+    return true;
+  }
+
+  /** Called a few times a second. */
+  async step(): Promise<void> {
+    const { member, archive: { targets } } = this;
+    if (this.#asked.size > 0) await this.#ask();
+    if (member.term !== null && targets.values().some((t) => t.media)) await this.#collect();
+    else this.#requests = [];
+  }
+
+  async #ask(): Promise<void> {
+    const { volume, monitor } = this.archive, folder = this.#folder, asked = [...this.#asked];
+    const standing = await folder.list();
+    const waiting = Map.groupBy(await volume.waiters(), ({ ino }) => ino);
+    for (const [name, { waiter: { ino, offset, needsAll }, path }] of asked) {
+      const hasFailed = standing.has(name + FAILED);
+      if (waiting.get(ino)?.some((one) => one.offset === offset) && !hasFailed) {
+        if (!standing.has(name)) await folder.add(name, { mode: S_IFREG | 0o600 });
+        continue;
+      }
+      if (hasFailed) {
+        monitor.logFailure("stage", {
+          ino,
+          path,
+          reason: "the keeper has no good copy, see its log",
+        });
+        await volume.failWaiters(ino, EIO, needsAll ? undefined : offset);
+        await folder.remove(name + FAILED);
+      }
+      await folder.remove(name);
+      this.#asked.delete(name);
+    }
+  }
+
+  async #collect(): Promise<void> {
+    const requests: Request[] = [], strangers = new Set<string>();
+    for (const name of (await this.#folder.list()).keys()) {
+      const [, ino, offset, agent = "", failed] = REQUEST.exec(name) ?? [];
+      if (this.member.peers.has(agent)) {
+        if (!failed) requests.push({ name, ino: +ino, offset: +offset });
+      } else if (this.#strangers.has(agent)) await this.#folder.remove(name);
+      else strangers.add(agent);
+    }
+    [this.#requests, this.#strangers] = [requests, strangers];
+  }
+}

@@ -1,0 +1,230 @@
+/**
+ * An open file of a restore point. It finds the copies of a piece, and reads its table and its map of
+ * holes, only when a read gets there.
+ *
+ * Invariant: it gives the contents that the file had at that point, or fails. A restore would fall back
+ * to earlier contents and say so; here nobody could be told.
+ */
+
+import { ENODATA } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { TreeFile } from "../../../fs/io/read_only_tree.ts";
+import type { SpoolFile } from "../../base/env.ts";
+import { isColdFailure, survivable } from "../../base/errors.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import type { Chunk, ChunkPiece } from "../../stored/pack/chunks.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { clipped } from "../../stored/pack/sparse_map.ts";
+import { RefusalError } from "../read/refusals.ts";
+import { isChanging, newestStamp } from "../../stored/state/stamp.ts";
+import type { ChunkCache, Fetch } from "./chunk_cache.ts";
+import type { CopyReader, Reading } from "./copy_reader.ts";
+import type { NamedPoint } from "./view.ts";
+import type { Views } from "./views.ts";
+
+export interface FileParts {
+  readonly views: Views;
+  readonly reader: CopyReader;
+  readonly cache: ChunkCache;
+  /** Adds the file's path to the line. */
+  readonly log: (kind: "warning" | "error", message: string) => void;
+  readonly logRefusal: (refusal: RefusalError) => void;
+}
+
+/** A piece as the targets have it now. */
+interface Layout {
+  readonly piece: Piece;
+  /** They cover the piece. One without a table is a single chunk. */
+  readonly chunks: readonly Chunk[];
+}
+
+const LAYOUTS_KEPT = 4;
+/** Behind so many bytes that were read in order, so many chunks are fetched ahead. */
+const STREAM_BYTES = 16 << 20, CHUNKS_AHEAD = 3;
+/** The kernel has several reads of a stream under way, which can overtake each other. */
+const STREAM_SLACK = 4 << 20;
+
+/** The pieces of the record's contents, if its own stamp has them. */
+export function ownPieces({ xattrs, version, size }: InodeRecord): readonly Piece[] | null {
+  if (size === 0) return [];
+  const stamp = newestStamp(new Map(xattrs));
+  const isOwn = stamp?.size === size && `${stamp.dataVersion}` === version;
+  return isOwn && !isChanging(stamp.pieces) ? stamp.pieces : null;
+}
+
+/** Copies what the chunk has of the bytes from `offset` on. Holes are left as they are. It is a `UseData`. */
+async function copyOut(chunk: Chunk, data: SpoolFile, into: Uint8Array, offset: number) {
+  let before = 0;
+  for (const range of chunk.ranges) {
+    const start = chunk.piece.offset + range.offset;
+    const from = Math.max(start, offset), to = Math.min(start + range.length, offset + into.length);
+    if (from < to) {
+      await data.read(into.subarray(from - offset, to - offset), before + from - start);
+    }
+    before += range.length;
+  }
+  const last = chunk.ranges.at(-1)!;
+  return chunk.piece.offset + last.offset + last.length <= offset + into.length;
+}
+
+export class PastFile implements TreeFile {
+  #pieces: readonly Piece[] | null;
+  readonly #layouts = new Map<Piece, Promise<Layout>>();
+  /** The bytes that were last read in order. */
+  #stream = { from: 0, to: 0 };
+
+  private constructor(
+    private readonly parts: FileParts,
+    private readonly point: NamedPoint,
+    private readonly record: InodeRecord,
+    private readonly reading: Reading,
+  ) {
+    this.#pieces = ownPieces(record);
+  }
+
+  /**
+   * Fails if no target lists the file's beginning. That is better than a failed read: `cp` has not yet
+   * emptied its destination.
+   */
+  static async open(parts: FileParts, point: NamedPoint, record: InodeRecord, reading: Reading) {
+    const file = new PastFile(parts, point, record, reading);
+    await file.#attempt(async ([first]) => {
+      if (first !== undefined) {
+        await parts.reader.requireCopy(record.ino, await file.#locate(first));
+      }
+    });
+    return file;
+  }
+
+  read(offset: number, length: number): Promise<Uint8Array> {
+    const end = Math.min(offset + length, this.record.size), isStream = this.#follows(offset, end);
+    return this.#attempt(async (pieces) => {
+      const into = new Uint8Array(Math.max(0, end - offset));
+      for (let at = offset; at < end;) {
+        const layout = await this.#layoutOf(pieces.findLast((piece) => piece.offset <= at)!);
+        const nr = layout.chunks.findLastIndex(({ piece }) => piece.offset <= at),
+          chunk = layout.chunks[nr];
+        const rest = { offset: at - chunk.piece.offset, length: end - at };
+        const copying = clipped(chunk.ranges, rest).length > 0 &&
+          this.parts.cache.use(
+            chunk.piece,
+            this.#fetchOf(layout, chunk.piece),
+            (data) => copyOut(chunk, data, into, offset),
+          );
+        if (isStream) this.#fetchAhead(layout, nr);
+        await copying;
+        at = chunk.piece.offset + chunk.piece.bytes;
+      }
+      return into;
+    });
+  }
+
+  seek(offset: number, wanted: "data" | "hole"): Promise<number | null> {
+    const { size } = this.record;
+    return this.#attempt(async (pieces) => {
+      if (offset >= size) return null;
+      let at = offset;
+      for (const piece of pieces.values().filter((piece) => piece.offset + piece.bytes > offset)) {
+        for (const [start, end] of await this.#dataIn(piece, at)) {
+          if (end <= at) continue;
+          if (wanted === "data") return Math.max(start, at);
+          if (start > at) return at;
+          at = end;
+        }
+        if (wanted === "hole" && at < piece.offset + piece.bytes) return at;
+      }
+      return wanted === "hole" ? size : null;
+    });
+  }
+
+  /** Where in the file the piece has data, from the chunk on that has `from`. */
+  async #dataIn(piece: Piece, from: number): Promise<Iterable<[start: number, end: number]>> {
+    if (piece.length === 0) return [];
+    if (piece.map === undefined) return [[piece.offset, piece.offset + piece.bytes]];
+    const { chunks } = await this.#layoutOf(piece);
+    return chunks.values().filter(({ piece }) => piece.offset + piece.bytes > from).flatMap((
+      { piece: { offset: base }, ranges },
+    ) =>
+      ranges.map(({ offset, length }): [number, number] => [base + offset, base + offset + length])
+    );
+  }
+
+  /** Notes a read, and returns whether it goes on with a long run of them. */
+  #follows(offset: number, end: number): boolean {
+    const { from, to } = this.#stream, isNext = Math.abs(offset - to) <= STREAM_SLACK;
+    this.#stream = isNext ? { from, to: Math.max(to, end) } : { from: offset, to: end };
+    return this.#stream.to - this.#stream.from >= STREAM_BYTES;
+  }
+
+  #fetchAhead(layout: Layout, nr: number): void {
+    for (const { piece } of layout.chunks.slice(nr + 1, nr + 1 + CHUNKS_AHEAD)) {
+      this.parts.cache.fetchAhead(piece, this.#fetchOf(layout, piece));
+    }
+  }
+
+  #fetchOf({ piece }: Layout, chunk: ChunkPiece): Fetch {
+    return (take) =>
+      this.parts.reader.read(this.reading, piece, (by) => by.fetchChunk(piece, chunk, take), chunk);
+  }
+
+  #layoutOf(piece: Piece): Promise<Layout> {
+    const layouts = this.#layouts;
+    if (!layouts.has(piece)) {
+      if (layouts.size === LAYOUTS_KEPT) layouts.delete(layouts.keys().next().value!);
+      layouts.set(piece, this.#readLayout(piece));
+    }
+    return layouts.get(piece)!;
+  }
+
+  async #readLayout(stamped: Piece): Promise<Layout> {
+    const piece = await this.#locate(stamped), { reader } = this.parts;
+    return { piece, chunks: await reader.read(this.reading, piece, (by) => by.chunksOf(piece)) };
+  }
+
+  #locate(stamped: Piece): Promise<Piece> {
+    return this.parts.views.use(({ inventory }) => inventory.inLatestEdition(stamped));
+  }
+
+  /** Searches later records and manifests too, as for a file that was copied after the point. */
+  #findPieces(): Promise<readonly Piece[]> {
+    const { point, parts: { views, log } } = this;
+    return views.use(async (view) => {
+      const record = view.read(point.id, () => this.record);
+      const { pieces, wanted } = await view.inventory.itemOf(point.era, record, () => false);
+      if (pieces === null || wanted !== undefined) {
+        throw new FsError(ENODATA, "no restore point records a copy of what it held at that time");
+      }
+      if (isChanging(pieces)) log("warning", "its copy was made while it was being changed");
+      return pieces;
+    });
+  }
+
+  /**
+   * Tries once more after a new look at the targets: packs may have been repacked or drained, a target may
+   * be back, or a later point may know a copy.
+   */
+  async #attempt<T>(work: (pieces: readonly Piece[]) => Promise<T>): Promise<T> {
+    const { views, log, logRefusal } = this.parts;
+    for (let isRepeated = false;;) {
+      try {
+        return await work(this.#pieces ??= await this.#findPieces());
+      } catch (e) {
+        if (e instanceof RefusalError) {
+          // Readers of one chunk share a fetch, which was then another user's.
+          if (e.user !== this.reading.user) continue;
+          logRefusal(e);
+          throw e;
+        }
+        const failure = survivable(e);
+        this.#layouts.clear();
+        this.#pieces = null;
+        if (isRepeated || isColdFailure(e)) {
+          log("error", failure.message);
+          throw failure;
+        }
+        isRepeated = true;
+        await views.refresh();
+      }
+    }
+  }
+}

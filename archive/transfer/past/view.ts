@@ -1,0 +1,97 @@
+/**
+ * The restore points as one look at the targets has found them, with their names, and what each had in
+ * its directories.
+ *
+ * Invariant: a view holds no snapshot of the index between two calls, which would let the log of the
+ * index grow without end. It needs none: later points change nothing in the rows of earlier ones. Only
+ * expiry does, and `read` checks for that.
+ */
+
+import { HOME_NAME } from "../../../format/archive_names.ts";
+import { ROOT_INO } from "../../../format/constants.ts";
+import { ESTALE } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
+import { isUnfinished, type Named } from "../../stored/index/inodes.ts";
+import type { Point } from "../history/history.ts";
+import type { Inventory } from "../history/inventory.ts";
+
+export interface NamedPoint extends Point {
+  readonly name: string;
+}
+
+const NAMES_PER_BATCH = 256;
+
+/**
+ * In UTC, and without the colons that Windows, scp and rsync stumble over. The first form is for Samba's
+ * `shadow:format`; the others are for further points of the same second.
+ */
+function namesFor({ time, id }: Point): string[] {
+  const exact = new Date(time).toISOString().replaceAll(":", ".");
+  return [exact.replace(/\.\d+Z$/, "Z"), exact, exact.replace("Z", `-${id}Z`)];
+}
+
+export class PointNames {
+  /** In the order of the points. */
+  readonly byName = new Map<string, NamedPoint>();
+  readonly byId = new Map<string, NamedPoint>();
+  readonly latest: NamedPoint | undefined;
+
+  constructor(points: Iterable<Point>) {
+    for (const point of points) {
+      this.latest = { ...point, name: namesFor(point).find((name) => !this.byName.has(name))! };
+      this.byName.set(this.latest.name, this.latest);
+      this.byId.set(point.id, this.latest);
+    }
+  }
+}
+
+export class View implements Disposable {
+  /** `held` is closed with it. */
+  constructor(
+    readonly index: CatalogIndex,
+    readonly inventory: Inventory,
+    readonly points: PointNames,
+    private readonly held: Disposable,
+  ) {}
+
+  /** Calls `work`, which sees one state of the index. ESTALE if the point has expired. */
+  read<T>(pointId: string, work: (point: NamedPoint) => T): T {
+    const { index } = this, point = this.points.byId.get(pointId);
+    index.db.beginSnapshot();
+    try {
+      index.reread();
+      if (point !== undefined && point.nr >= index.state.firstNr) return work(point);
+    } finally {
+      index.db.endSnapshot();
+    }
+    throw new FsError(ESTALE, "its restore point has expired");
+  }
+
+  recordAt(point: Point, ino: number): InodeRecord {
+    return this.index.inodes.requireAt(point, ino).record;
+  }
+
+  child(point: Point, dir: number, name: string): InodeRecord | null {
+    const claims = this.index.inodes.holdersOf(point.eraNr, dir, name)
+      .filter(({ since, until }) => since <= point.nr && point.nr < until);
+    return this.#winners(point, dir, claims)[0]?.[1] ?? null;
+  }
+
+  /** Some children whose names sort behind `after`, and where to go on; null at the end. */
+  children(point: Point, dir: number, after: string) {
+    const { named, next } = this.index.inodes.namesAfter(point, dir, after, NAMES_PER_BATCH);
+    return { children: this.#winners(point, dir, named), next };
+  }
+
+  #winners(point: Point, dir: number, claims: readonly Named[]): [string, InodeRecord][] {
+    return this.inventory.history.winners(point, claims).filter(([name, record]) =>
+      !isUnfinished(record) && (dir !== ROOT_INO || name !== HOME_NAME)
+    );
+  }
+
+  [Symbol.dispose](): void {
+    this.held[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,184 @@
+/**
+ * Keeps a current `View`. It looks at the targets only when it is asked to, so that an idle mount sends
+ * no requests, and at most once in an interval.
+ *
+ * Invariant: a look that fails or hangs leaves the last view in use.
+ */
+
+import type { ReadingEnv } from "../../base/env.ts";
+import { DamageError, SpoolError, survivable, TargetError } from "../../base/errors.ts";
+import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
+import { IndexError } from "../../base/database.ts";
+import { KeptIndex, replay } from "../../stored/index/open.ts";
+import type { Findings } from "../../stored/index/update.ts";
+import { Inventory, type Reading } from "../history/inventory.ts";
+import type { RestoreEvent } from "../history/results.ts";
+import { findSources, type Sources } from "../../stored/state/sources.ts";
+import { Shared } from "./shared.ts";
+import { PointNames, View } from "./view.ts";
+import { EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+
+/** A listing waits so long for a look, and then does with the last one. */
+const PATIENCE_MS = 2000;
+
+interface Look {
+  readonly ended: Promise<void>;
+  /** Resolves when the look has ended, or has taken too long. */
+  readonly awaited: Promise<void>;
+}
+
+export class Views implements Disposable {
+  #view: Shared<View> | null = null;
+  #look: Look | null = null;
+  #lookedAt = 0;
+  /** What a reader of the index has met. */
+  #damage: IndexError | null = null;
+
+  /** `env` has the configuration that the current view was made by. */
+  private constructor(public env: ReadingEnv, private readonly intervalMs: number) {}
+
+  /** The first look can take hours on a host that has no index. */
+  static async open(env: ReadingEnv, intervalMs: number): Promise<Views> {
+    const views = new Views(env, intervalMs), sources = await views.#findSources(env);
+    const view = await views.#indexed(env, sources).catch((e: unknown) => {
+      const kinds = [DamageError, TargetError, IndexError, SpoolError];
+      if (!kinds.some((kind) => e instanceof kind)) throw e;
+      env.monitor.log(`warning: ${(e as Error).message}: the whole catalog is read instead`);
+      return views.#replayed(sources);
+    });
+    [views.#view, views.#lookedAt] = [new Shared(view), env.clock.now()];
+    return views;
+  }
+
+  /** Good until anything is awaited. */
+  get current(): View {
+    return this.#view!.value;
+  }
+
+  use<T>(work: (view: View) => Promise<T>): Promise<T> {
+    return this.#view!.use(work);
+  }
+
+  /** Looks at the targets if that is due. It never fails. */
+  async refresh(): Promise<void> {
+    await this.#dueLook()?.ended;
+  }
+
+  /** As `refresh`, but a target that hangs does not keep the caller. */
+  async refreshBriefly(): Promise<void> {
+    await this.#dueLook()?.awaited;
+  }
+
+  /** Goes by another configuration from now on. Throws, and changes nothing, if its look fails. */
+  async reconfigure(env: ReadingEnv): Promise<void> {
+    while (this.#look !== null) await this.#look.ended;
+    const renewing = this.#renew(env);
+    // Those who wait for this look go on with the last view.
+    this.#begin(renewing.catch(() => {}));
+    await renewing;
+  }
+
+  /** Has the index built anew. */
+  noteDamage(view: View, damage: IndexError): void {
+    if (view !== this.current || !view.index.db.isKept || this.#look !== null) return;
+    this.#damage = damage;
+    this.#dueLook();
+  }
+
+  #dueLook(): Look | null {
+    const { clock, monitor, signal } = this.env;
+    const isDue = this.#damage !== null ||
+      Math.abs(clock.now() - this.#lookedAt) >= this.intervalMs;
+    if (this.#look !== null || !isDue) return this.#look;
+    return this.#begin(
+      this.#renew(this.env).catch((e: unknown) => {
+        if (signal.aborted) return;
+        monitor.raise("catalog", `new restore points cannot be shown: ${survivable(e).message}`);
+      }),
+    );
+  }
+
+  #begin(look: Promise<void>): Look {
+    const { clock } = this.env;
+    const ended = look.finally(() => [this.#look, this.#lookedAt] = [null, clock.now()]);
+    const late = clock.sleep(PATIENCE_MS).catch(() => {}); // Only stopping rejects.
+    return this.#look = { ended, awaited: Promise.race([ended, late]) };
+  }
+
+  async #renew(env: ReadingEnv): Promise<void> {
+    const sources = await this.#findSources(env);
+    if (sources.archive !== this.current.inventory.sources.archive) {
+      throw new FsError(EINVAL, `target ${sources.usable[0].target.name} holds another archive`);
+    }
+    const view = await this.#indexed(env, sources);
+    using _former = this.#view;
+    [this.#view, this.env] = [new Shared(view), env];
+    env.monitor.clear("catalog");
+  }
+
+  async #findSources(env: ReadingEnv): Promise<Sources> {
+    const { monitor } = env, sources = await findSources(env);
+    for (const { target, message } of sources.unusable) monitor.raise(`target ${target}`, message);
+    for (const { target } of sources.usable) monitor.clear(`target ${target.name}`);
+    return sources;
+  }
+
+  /** Opens the index anew, since another process may have replaced it. */
+  async #indexed(env: ReadingEnv, sources: Sources): Promise<View> {
+    using held = new DisposableStack();
+    const kept = held.use(new KeptIndex(env, sources.archive));
+    return await kept.repairing(async () => {
+      const damage = this.#damage;
+      this.#damage = null;
+      if (kept.index.state.last === null) env.monitor.log("indexing the catalog");
+      else if (damage !== null) throw damage;
+      const findings = await kept.update(sources);
+      try {
+        return await this.#viewOf({ env, sources }, kept.index, findings, held);
+      } finally {
+        kept.index.db.endSnapshot();
+      }
+    });
+  }
+
+  /** Of what is left of a catalog that cannot be read whole. */
+  async #replayed(sources: Sources): Promise<View> {
+    using held = new DisposableStack();
+    const { index, findings } = held.use(await replay(this.env, sources));
+    const view = await this.#viewOf({ env: this.env, sources }, index, findings, held);
+    const damaged = view.points.byName.values().filter(({ damage }) => damage !== null);
+    for (const [damage, [{ name }]] of Map.groupBy(damaged, ({ damage }) => damage)) {
+      this.env.monitor.log(`warning: from ${name} on, files may be missing or old: ${damage}`);
+    }
+    return view;
+  }
+
+  /** The view takes over `held`. */
+  async #viewOf(
+    { env, sources }: Pick<Reading, "env" | "sources">,
+    index: CatalogIndex,
+    findings: Findings,
+    held: DisposableStack,
+  ) {
+    const tell = ({ message }: RestoreEvent) => env.monitor.log(message);
+    for (const { message } of findings.failures) env.monitor.log(`warning: ${message}`);
+    using own = new DisposableStack();
+    const inventory = own.use(
+      new Inventory(index, findings, { env, sources, tell, mayThaw: false }),
+    );
+    await inventory.packs.open(sources.usable, env.targets.size);
+    const { points } = inventory.history, known = this.#view?.value.points;
+    const isKnown =
+      [points.first, points.newest].every((point) =>
+        point !== undefined && known?.byId.get(point.id)?.nr === point.nr
+      ) && known!.byId.size === points.newest!.nr + 1 - points.first!.nr;
+    const names = isKnown ? known! : new PointNames(points.from()), all = held.move();
+    all.use(own.move());
+    return new View(index, inventory, names, all);
+  }
+
+  [Symbol.dispose](): void {
+    this.#view?.[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,248 @@
+/**
+ * The tree that a restore is to make, and how far it has come.
+ *
+ * Invariants:
+ * - The parent of each path is a directory of the plan.
+ * - What claims a path first keeps it, unless it is provisional. Directories with one path merge.
+ * - Below a directory that is not joint, everything has that directory's share.
+ */
+
+import { createHash } from "node:crypto";
+import { isDirectory } from "../../stored/state/inodes.ts";
+import type { Item } from "../history/inventory.ts";
+import { parentOf } from "../history/paths.ts";
+import { PlannedPacks } from "./planned_packs.ts";
+import { escaped, type Tables, unescaped } from "../../base/tables.ts";
+
+/** The share of directories that no single node can finish, and of everything when the work is not divided. */
+export const JOINT = 0;
+
+export interface PlannedDirectory {
+  readonly id: number;
+  readonly path: string;
+  /** Null: only the paths of files tell of it. */
+  readonly item: Item | null;
+  readonly share: number;
+  /** Whether it was looked for in the volume, and made if it was missing. */
+  readonly isTaken: boolean;
+  /** Null if it is not there. */
+  readonly ino: number | null;
+  readonly isUnfinished: boolean;
+}
+
+/** An inode that is no directory, with all of its names. */
+export interface PlannedFile {
+  readonly item: Item;
+  readonly paths: readonly string[];
+}
+
+interface Row {
+  id: number;
+  path: string;
+  item: string | null;
+  inode: string | null;
+  isDir: number;
+  provisional: number;
+  share: number;
+  taken: number;
+  ino: number | null;
+  unfinished: number;
+}
+
+const PAGE_ROWS = 512;
+
+const directoryOf = (row: Row): PlannedDirectory => ({
+  id: row.id,
+  path: unescaped(row.path),
+  item: row.item && JSON.parse(row.item),
+  share: row.share,
+  isTaken: row.taken === 1,
+  ino: row.ino,
+  isUnfinished: row.unfinished === 1,
+});
+
+/** Paths with one key become links. A file that stands in for another is no link to what it became. */
+function inodeKeyOf(era: number, { record: { ino, version, crtime }, wanted }: Item): string {
+  const standsFor = wanted === undefined || wanted.ino === ino ? "" : ` for ${wanted.ino}`;
+  return `${era} ${ino} ${version} ${crtime}${standsFor}`;
+}
+
+export class Plan {
+  readonly packs: PlannedPacks;
+  /** The directory that the last path was added to: most paths follow a sibling. */
+  #last: { path: string; id: number } | null = null;
+
+  constructor(private readonly tables: Tables) {
+    this.packs = new PlannedPacks(tables);
+    tables.define(`
+      CREATE TABLE plan (id INTEGER PRIMARY KEY, path TEXT UNIQUE, up INT, isDir INT,
+        provisional INT, inode TEXT, bytes REAL, share INT DEFAULT ${JOINT}, taken INT DEFAULT 0,
+        walkedFor INT, ino INT, unfinished INT DEFAULT 0, item TEXT);
+      CREATE INDEX plan_by_inode ON plan (inode);
+      CREATE INDEX plan_by_parent ON plan (up, isDir)`);
+  }
+
+  /** What is left to do for a share. */
+  amount(share: number): { files: number; bytes: number } {
+    const sql = `SELECT count(*) AS files, total(bytes) AS bytes FROM plan
+      WHERE path != '' AND NOT taken AND (share = ? OR isDir AND share = ${JOINT})`;
+    return { ...this.tables.one<{ files: number; bytes: number }>(sql, share)! };
+  }
+
+  typeAt(path: string): "directory" | "other" | null {
+    const row = this.#find(path);
+    return row === undefined ? null : row.isDir ? "directory" : "other";
+  }
+
+  /** Null also for a directory of which only the paths of files tell. */
+  itemAt(path: string): Item | null {
+    return JSON.parse(this.#find(path)?.item ?? "null");
+  }
+
+  isProvisional(path: string): boolean {
+    return this.#find(path)?.provisional === 1;
+  }
+
+  /** False if a directory and something else want this path or one above it. */
+  add(path: string, era: number, item: Item | null, isProvisional: boolean): boolean {
+    const isDir = item === null || isDirectory(item.record), had = this.#find(path);
+    if (had !== undefined && had.isDir !== +isDir) return false;
+    if (had !== undefined && (!had.provisional || item === null)) return true;
+    if (had?.item && item !== null) {
+      // A file without a copy gives way to the one that had its name before, and is still reported.
+      const { record, pieces }: Item = JSON.parse(had.item);
+      if (pieces === null) item = { ...item, wanted: record };
+    }
+    const up = path === "" ? 0 : this.#directory(parentOf(path));
+    if (up === null) return false;
+    for (const { pack } of item?.pieces ?? []) this.packs.add(pack);
+    const inode = item && inodeKeyOf(era, item);
+    const fields = [
+      +isDir,
+      +isProvisional,
+      inode,
+      item && bytesOf(item),
+      item && JSON.stringify(item),
+    ];
+    const sql = `INSERT OR REPLACE INTO plan (id, path, up, isDir, provisional, inode, bytes, item)
+      VALUES (?, ?, ?, ?, ?, ?, ?, ?)`;
+    this.tables.run(sql, had?.id ?? null, escaped(path), up, ...fields);
+    return true;
+  }
+
+  /**
+   * Divides the paths, in their order, into the shares 1 to `count` of equal size, so that whole trees
+   * go to one node. A directory that spans several shares is joint. A file with names in several is
+   * made whole by the first that meets it. Returns a checksum, which nodes with the same plan agree on.
+   */
+  divide(count: number): string {
+    const { tables } = this, hash = createHash("sha256");
+    tables.run(
+      `UPDATE plan SET share = ranked.share
+        FROM (SELECT id, ntile(?) OVER (ORDER BY path) AS share FROM plan) AS ranked
+        WHERE ranked.id = plan.id`,
+      count,
+    );
+    tables.define(`
+      UPDATE plan SET share = ${JOINT} WHERE path = '';
+      WITH RECURSIVE above (id) AS (
+        SELECT up.id FROM plan JOIN plan AS up ON up.id = plan.up WHERE up.share != plan.share
+        UNION SELECT up FROM plan JOIN above USING (id))
+      UPDATE plan SET share = ${JOINT} WHERE id IN above`);
+    const sql = "SELECT path, inode, bytes, share FROM plan WHERE path > ? ORDER BY path LIMIT ?";
+    for (let rows: Row[], after = ""; (rows = tables.all(sql, after, PAGE_ROWS)).length > 0;) {
+      hash.update(JSON.stringify(rows));
+      after = rows.at(-1)!.path;
+    }
+    return hash.digest("hex");
+  }
+
+  /** `path` must be a directory of the plan. */
+  directoryAt(path: string): PlannedDirectory {
+    return directoryOf(this.#find(path)!);
+  }
+
+  /** All directories. A row is added after that of its parent, so the ids give both orders. */
+  *directories(order: "parents first" | "children first"): Generator<PlannedDirectory> {
+    const isUp = order === "children first";
+    const sql = `SELECT * FROM plan WHERE isDir = 1 AND id ${isUp ? "<" : ">"} ?
+      ORDER BY id ${isUp ? "DESC" : "ASC"} LIMIT ${PAGE_ROWS}`;
+    let last = isUp ? Number.MAX_SAFE_INTEGER : 0;
+    for (let rows: Row[]; (rows = this.tables.all(sql, last)).length > 0; last = rows.at(-1)!.id) {
+      yield* rows.map(directoryOf);
+    }
+  }
+
+  setDirectory({ id }: PlannedDirectory, ino: number | null, isUnfinished: boolean): void {
+    const sql = "UPDATE plan SET taken = 1, ino = ?, unfinished = ? WHERE id = ?";
+    this.tables.run(sql, ino, +isUnfinished, id);
+  }
+
+  /** Notes that the share's work below it begins. False if it has none there, or has done it. */
+  beginTree({ id }: PlannedDirectory, share: number): boolean {
+    const sql = `UPDATE plan SET walkedFor = ?1
+      WHERE id = ?2 AND share IN (?1, ${JOINT}) AND walkedFor IS NOT ?1 RETURNING id`;
+    return this.tables.one(sql, share, id) !== undefined;
+  }
+
+  /** Batches of the directories in `dir` below which a share may have work. */
+  *directoriesIn(dir: PlannedDirectory, share: number): Generator<PlannedDirectory[]> {
+    const sql = `SELECT * FROM plan WHERE up = ? AND isDir = 1 AND share IN (?, ${JOINT})`;
+    for (const rows of this.tables.pages<Row>(sql, "id", dir.id, share)) {
+      yield rows.map(directoryOf);
+    }
+  }
+
+  /** Batches of the share's files with a name in `dir`, without those that were taken before. */
+  *takeFilesIn(dir: PlannedDirectory, share: number): Generator<PlannedFile[]> {
+    const sql = `SELECT id, path, item,
+        (SELECT inode FROM plan AS same WHERE same.inode = plan.inode AND same.id != plan.id) AS inode
+      FROM plan WHERE up = ? AND isDir = 0 AND share = ? AND NOT taken`;
+    // A file with one name is met only once, so that it needs no mark.
+    for (const rows of this.tables.pages<Row>(sql, "id", dir.id, share)) {
+      yield rows.flatMap(({ path, item, inode }) =>
+        inode === null ? { item: JSON.parse(item!), paths: [unescaped(path)] } : this.#take(inode)
+      );
+    }
+  }
+
+  /** The file at `path`, unless it is another share's or was taken before. */
+  takeFileAt(path: string, share: number): PlannedFile[] {
+    const row = this.#find(path)!, isMet = this.#wasWalked(parentOf(path), share);
+    return row.share === share && !isMet ? this.#take(row.inode!) : [];
+  }
+
+  #wasWalked(path: string, share: number): boolean {
+    const sql = "SELECT id FROM plan WHERE path = ? AND walkedFor = ?";
+    return this.tables.one(sql, escaped(path), share) !== undefined;
+  }
+
+  #take(inode: string): PlannedFile[] {
+    const sql = "SELECT path, item FROM plan WHERE inode = ? AND NOT taken ORDER BY id";
+    const rows = this.tables.all<Row>(sql, inode);
+    if (rows.length === 0) return [];
+    this.tables.run("UPDATE plan SET taken = 1 WHERE inode = ?", inode);
+    return [{ item: JSON.parse(rows[0].item!), paths: rows.map(({ path }) => unescaped(path)) }];
+  }
+
+  #find(path: string): Row | undefined {
+    return this.tables.one("SELECT * FROM plan WHERE path = ?", escaped(path));
+  }
+
+  /** Its row, added with those above it if need be. */
+  #directory(path: string): number | null {
+    if (this.#last?.path === path) return this.#last.id;
+    const missing: string[] = [];
+    let row: Row | undefined;
+    for (let dir = path; (row = this.#find(dir)) === undefined; dir = parentOf(dir)) {
+      missing.push(dir);
+      if (dir === "") break;
+    }
+    if (row?.isDir === 0) return null;
+    for (const dir of missing.toReversed()) this.add(dir, 0, null, true);
+    this.#last = { path, id: missing.length === 0 ? row!.id : this.#find(path)!.id };
+    return this.#last.id;
+  }
+}
+
+export const bytesOf = ({ record, pieces }: Item): number => pieces?.length ? record.size : 0;

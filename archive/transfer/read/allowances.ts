@@ -1,0 +1,206 @@
+/**
+ * Keeps users to `stage_per_day`. Each process has its own counts in memory, writes them to the volume,
+ * and adds what it reads there of all others (state/staged_counts.ts).
+ *
+ * Invariants:
+ * - A charge is written before the others' counts are read for it, so two processes cannot both get
+ *   what is left. Only `SLACK` is granted without that.
+ * - A volume that cannot keep the counts refuses nobody: they stay in memory until it can.
+ */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import { type ArchiveEnv, newId } from "../../base/env.ts";
+import { survivable } from "../../base/errors.ts";
+import { together } from "../../base/together.ts";
+import type { Verdict } from "../../base/policy/policy.ts";
+import {
+  type Count,
+  type CountsPlace,
+  exchangeCounts,
+  hourOf,
+  isCurrent,
+  ruleIdOf,
+} from "../../stored/state/staged_counts.ts";
+
+/**
+ * The share of a limit that a process grants before it writes. A write for each small file would make
+ * nodes that fetch for one user commit in turns, once for each file.
+ */
+const SLACK = 1 / 1000;
+/** Small charges are written after this time, and the others' counts are good for as long. */
+const LAG_MS = 1000;
+
+/** Replaces the bytes that were charged by those that were fetched. */
+export type Settle = (bytes: number) => void;
+
+/** For a process that does not have the volume open. An `FsError` if it cannot be reached. */
+export type Visit = <T>(work: (place: CountsPlace) => Promise<T>) => Promise<T>;
+
+type Surroundings =
+  & Pick<ArchiveEnv, "clock" | "random" | "monitor">
+  & (CountsPlace | { readonly visit: Visit });
+
+/** Of one user under one rule. */
+class Account {
+  /** This process's bytes, by the hour. */
+  readonly own = new Map<number, number>();
+  /** The other processes' bytes by the hour, as they were last read. */
+  others = new Map<number, number>();
+  /** The hours of `own` that the volume does not have as they are. */
+  readonly unwritten = new Set<number>();
+  /** By how much `own` has changed in exchanges that have not ended, or not begun. */
+  drift = 0;
+  exchangedAt = -Infinity;
+  usedAt = 0;
+
+  constructor(readonly user: number, readonly rule: string) {}
+
+  spent(now: number): number {
+    let sum = 0;
+    for (const hours of [this.own, this.others]) {
+      for (const [hour, bytes] of hours) if (isCurrent(hour, now)) sum += bytes;
+    }
+    return sum;
+  }
+}
+
+const keyOf = ({ user, rule }: Pick<Count, "user" | "rule">): string => `${user} ${rule}`;
+
+export class Allowances {
+  readonly #accounts = new Map<string, Account>();
+  /** The accounts that have unwritten hours. */
+  readonly #changed = new Set<Account>();
+  /** By their conditions. */
+  readonly #ruleIds = new Map<string, string>();
+  #writer: string | undefined;
+  #prunedHour = 0;
+  /** The write that is to follow behind. */
+  #due: { readonly ms: number } | null = null;
+  #isInMemory = false;
+
+  constructor(private readonly env: Surroundings) {}
+
+  /** Returns null, and charges nothing, if the user would exceed the limit of the file's rule. */
+  async charge(user: number, verdict: Verdict | null, bytes: number): Promise<Settle | null> {
+    const limit = verdict?.stagePerDay, { clock } = this.env;
+    if (limit === undefined) return () => {};
+    const account = this.#accountOf(user, limit.conditions), slack = limit.bytes * SLACK;
+    if (Math.abs(clock.now() - account.exchangedAt) >= LAG_MS) await this.#exchange(account);
+    if (account.spent(clock.now()) + bytes > limit.bytes) return null;
+    const hour = hourOf(clock.now());
+    const settle: Settle = (fetched) => {
+      if (fetched === bytes || !account.own.has(hour)) return;
+      this.#add(account, hour, fetched - bytes);
+      this.#writeAfter(account.drift > slack ? 0 : LAG_MS);
+    };
+    this.#add(account, hour, bytes);
+    if (account.drift <= slack) {
+      this.#writeAfter(LAG_MS);
+      return settle;
+    }
+    await this.#exchange(account);
+    if (account.spent(clock.now()) <= limit.bytes) return settle;
+    settle(0);
+    return null;
+  }
+
+  /** Writes what is left. Call it after the last charge is settled: no write runs or follows then. */
+  async flush(): Promise<void> {
+    this.#due = null;
+    // What it can throw, such as the loss of the mount, the next charge meets too.
+    await Promise.allSettled([this.#exchange(null)]);
+  }
+
+  #accountOf(user: number, conditions: string): Account {
+    const now = this.env.clock.now();
+    if (this.#prunedHour !== hourOf(now)) this.#prune(now);
+    const rule = this.#ruleIds.get(conditions) ?? ruleIdOf(conditions), key = keyOf({ user, rule });
+    this.#ruleIds.set(conditions, rule);
+    const account = this.#accounts.get(key) ?? new Account(user, rule);
+    this.#accounts.set(key, account);
+    account.usedAt = now;
+    return account;
+  }
+
+  #prune(now: number): void {
+    this.#prunedHour = hourOf(now);
+    this.#ruleIds.clear();
+    for (const [key, account] of this.#accounts) {
+      for (const hour of account.own.keys().filter((hour) => !isCurrent(hour, now))) {
+        account.own.delete(hour);
+        account.unwritten.delete(hour);
+      }
+      if (account.unwritten.size === 0) this.#changed.delete(account);
+      if (account.own.size > 0 || isCurrent(hourOf(account.usedAt), now)) continue;
+      this.#accounts.delete(key);
+    }
+  }
+
+  #add(account: Account, hour: number, bytes: number): void {
+    account.own.set(hour, Math.max(0, (account.own.get(hour) ?? 0) + bytes));
+    account.drift += Math.abs(bytes);
+    account.unwritten.add(hour);
+    this.#changed.add(account);
+  }
+
+  #writeAfter(ms: number): void {
+    if (this.#due !== null && this.#due.ms <= ms) return;
+    const due = this.#due = { ms };
+    // Only stopping rejects, and `flush` follows that.
+    this.env.clock.sleep(ms).then(() => this.#due === due ? this.flush() : undefined, () => {});
+  }
+
+  /** Writes all that has changed, and then reads the others' counts of the account. */
+  readonly #exchange = together(async (asked: (Account | null)[]) => {
+    const accounts = new Set([...this.#changed, ...asked.filter((account) => account !== null)]);
+    if (accounts.size > 0) await this.#exchangeAll([...accounts]);
+    return asked;
+  });
+
+  async #exchangeAll(accounts: readonly Account[]): Promise<void> {
+    const { env } = this, writer = this.#writer ??= newId(env.random);
+    const drifts = accounts.map(({ drift }) => drift), users = accounts.map(({ user }) => user);
+    const counts = accounts.flatMap(({ user, rule, own, unwritten }) =>
+      [...unwritten].map((hour) => ({ user, rule, hour, writer, bytes: own.get(hour)! }))
+    );
+    const work = (place: CountsPlace) => exchangeCounts(place, counts, users, env.clock.now());
+    const result = await ("visit" in env ? env.visit(work) : work(env)).catch(survivable);
+    const failure = result instanceof FsError ? result : result.failure;
+    if (failure === null) this.#noteWritten(counts);
+    if (!(result instanceof FsError)) noteOthers(accounts, result.all, writer);
+    for (const [i, account] of accounts.entries()) {
+      account.drift -= drifts[i];
+      account.exchangedAt = env.clock.now();
+    }
+    this.#tell(failure);
+  }
+
+  #noteWritten(counts: readonly Count[]): void {
+    for (const count of counts) {
+      const account = this.#accounts.get(keyOf(count));
+      if (account?.own.get(count.hour) !== count.bytes) continue;
+      account.unwritten.delete(count.hour);
+      if (account.unwritten.size === 0) this.#changed.delete(account);
+    }
+  }
+
+  #tell(failure: FsError | null): void {
+    if (this.#isInMemory === (failure !== null)) return;
+    this.#isInMemory = failure !== null;
+    this.env.monitor.log(
+      failure === null
+        ? "stage_per_day is counted in the volume again"
+        : `warning: stage_per_day is counted in this process's memory: ${failure.message}`,
+    );
+  }
+}
+
+function noteOthers(accounts: readonly Account[], all: readonly Count[], writer: string): void {
+  const byAccount = Map.groupBy(all.filter((count) => count.writer !== writer), keyOf);
+  for (const account of accounts) {
+    const others = account.others = new Map<number, number>();
+    for (const { hour, bytes } of byAccount.get(keyOf(account)) ?? []) {
+      others.set(hour, (others.get(hour) ?? 0) + bytes);
+    }
+  }
+}

@@ -1,0 +1,90 @@
+/** Cutting a file into the pieces that packs hold, and reading them. */
+
+import { ENODATA, ESTALE } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { alignedBuffer } from "../../../fs/live/buffers.ts";
+import type { Range, VolumeFile } from "../../../fs/live/volume.ts";
+import { loadedAhead } from "../../base/ahead.ts";
+import { IN_PLACE_BYTES } from "../../base/hasher.ts";
+import { endOf, lengthOf, MAX_RANGES } from "../../stored/pack/sparse_map.ts";
+import type { Cut } from "../../stored/pack/writer.ts";
+
+const CHUNK_BYTES = IN_PLACE_BYTES;
+
+export const wholeCut = (size: number): Cut => (
+  { offset: 0, bytes: size, ranges: [{ offset: 0, length: size }] }
+);
+
+/**
+ * Cuts with at most `limit` bytes of data each, a multiple of the block size. They cover `part` of a
+ * file, and `data` is counted from the beginning of that part.
+ */
+export async function* cutsOf(
+  data: AsyncIterable<Range> | Iterable<Range>,
+  part: Range,
+  limit: number,
+): AsyncIterable<Cut> {
+  let from = 0, room = limit, ranges: Range[] = [];
+  for await (const range of data) {
+    for (let at = range.offset, end = Math.min(endOf(range), part.length); at < end;) {
+      if (room <= 0 || ranges.length === MAX_RANGES) {
+        yield { offset: part.offset + from, bytes: at - from, ranges };
+        [from, room, ranges] = [at, limit, []];
+      }
+      const length = Math.min(end - at, room);
+      ranges.push({ offset: at - from, length });
+      at += length;
+      room -= length;
+    }
+  }
+  yield { offset: part.offset + from, bytes: part.length - from, ranges };
+}
+
+function* chunksOf(cut: Cut): Iterable<Range> {
+  for (const range of cut.ranges) {
+    for (let at = range.offset; at < endOf(range); at += CHUNK_BYTES) {
+      yield { offset: cut.offset + at, length: Math.min(CHUNK_BYTES, endOf(range) - at) };
+    }
+  }
+}
+
+export type Readable = Pick<VolumeFile, "read" | "version" | "offlineRanges">;
+
+const CHUNKS_PER_CHECK = 16;
+
+const changed = (): FsError => new FsError(ESTALE, "it changed while it was read");
+
+/** Each cut has two buffers, so that a chunk is read while the one before it is used. */
+export class CutReader {
+  readonly #sparePairs: Uint8Array[][] = [];
+
+  /**
+   * The cut's data. Ends with ESTALE unless all of it was of that version; null takes any. Ends with
+   * ENODATA at offline data, unless that is released between the check and the read.
+   */
+  async *read(file: Readable, dataVersion: bigint | null, cut: Cut) {
+    const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
+    const spare = this.#sparePairs.pop();
+    const pair = spare && spare[0].length >= most ? spare : [0, 1].map(() => alignedBuffer(most));
+    const read = async ({ offset, length }: Range) => {
+      const chunk = pair.reverse()[0].subarray(0, length);
+      // Another process can release the file at any time. A read would then wait, and have it recalled.
+      if ((await file.offlineRanges({ offset, length })).length > 0) {
+        throw new FsError(ENODATA, "it was released while it was read");
+      }
+      if (await file.read(chunk, offset) !== length) throw changed();
+      return chunk;
+    };
+    const requireVersion = async () => {
+      if (dataVersion !== null && await file.version() !== dataVersion) throw changed();
+    };
+    let count = 0;
+    for await (const [, chunk] of loadedAhead(chunksOf(cut), read)) {
+      // Or gigabytes of a file that is still being written would be stored in vain.
+      if (++count % CHUNKS_PER_CHECK === 2) await requireVersion();
+      yield chunk;
+    }
+    this.#sparePairs.push(pair);
+    await requireVersion();
+  }
+}

@@ -1,0 +1,95 @@
+/**
+ * Compares a file of any filesystem with the checksums that the archive has recorded for another one.
+ * It reads neither that one's data nor a pack.
+ *
+ * A sparse piece's checksum covers only its ranges of data, and only its pack lists them. But the piece
+ * has the checksum of that list, so a guess at the ranges can be checked.
+ */
+
+import { Buffer } from "node:buffer";
+import { SM_SIZE } from "../../../format/constants.ts";
+import { ENODATA } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { LiveFile } from "../../../fs/live/file.ts";
+import type { Range } from "../../../fs/live/volume.ts";
+import { dataRangesOf } from "../../../fs/live/volume_file.ts";
+import type { Hashers } from "../../base/hasher.ts";
+import { type Piece, sha256Of } from "../../stored/pack/manifest.ts";
+import { clipped, encodeMap, endOf, MAX_RANGES } from "../../stored/pack/sparse_map.ts";
+import { MismatchError, OnlinePieces } from "./compare.ts";
+import { CutReader } from "./cuts.ts";
+
+const ZEROS = Buffer.alloc(SM_SIZE);
+
+function append(ranges: Range[], next: Range): void {
+  const last = ranges.at(-1);
+  if (last === undefined || endOf(last) < next.offset) ranges.push(next);
+  else ranges[ranges.length - 1] = { offset: last.offset, length: endOf(next) - last.offset };
+}
+
+/** Releasing keeps a file's holes, but a restore makes it without them. */
+async function mappedRanges(archived: LiveFile, { offset, bytes }: Piece): Promise<Range[]> {
+  const ranges: Range[] = [];
+  for await (const extents of archived.extents(offset, offset + bytes)) {
+    for (const { logical, length, unwritten } of extents) {
+      if (!unwritten) append(ranges, { offset: Number(logical), length: Number(length) });
+    }
+    if (ranges.length > MAX_RANGES) break;
+  }
+  return clipped(ranges, { offset, length: bytes });
+}
+
+/** What `cp --sparse` has made of the original. */
+async function nonzeroRanges(original: OnlinePieces, piece: Piece): Promise<Range[]> {
+  const ranges: Range[] = [];
+  for (const present of await original.presentRanges(piece)) {
+    let offset = present.offset;
+    for await (const chunk of original.read(piece, [present])) {
+      for (let at = 0; at < chunk.length; at += SM_SIZE) {
+        const block = chunk.subarray(at, at + SM_SIZE), { length } = block;
+        if (ZEROS.compare(block, 0, length, 0, length) !== 0) append(ranges, { offset, length });
+        offset += length;
+      }
+    }
+  }
+  return ranges;
+}
+
+export class OriginalReader {
+  readonly #reader = new CutReader();
+
+  constructor(private readonly hashers: Hashers) {}
+
+  /**
+   * Whether `original` has the contents of `pieces`, which are those of `archived`. The caller must
+   * check that both have the same size, and that neither changes meanwhile. ENODATA: it cannot be told.
+   */
+  async matches(
+    original: LiveFile,
+    archived: LiveFile,
+    pieces: readonly Piece[],
+  ): Promise<boolean> {
+    const open = {
+      read: (into: Uint8Array, offset: number) => original.read(into, offset),
+      dataRanges: () => dataRangesOf(original),
+      offlineRanges: () => Promise.resolve([]),
+      version: () => Promise.resolve(0n),
+    };
+    const guessMap = async (piece: Piece) => {
+      for (const guess of [() => mappedRanges(archived, piece), () => nonzeroRanges(own, piece)]) {
+        const ranges = await guess();
+        if (sha256Of(encodeMap(ranges, piece.bytes)) === piece.map!.sha256) return ranges;
+      }
+      throw new FsError(ENODATA, "only its copy knows where its holes are: stage it first");
+    };
+    const info = { dataVersion: 0n, offlineBlocks: 0 };
+    const own: OnlinePieces = new OnlinePieces(open, info, guessMap, this.hashers, this.#reader);
+    try {
+      for (const piece of pieces) if (!await own.check(piece)) return false;
+      return true;
+    } catch (e) {
+      if (e instanceof MismatchError) return false;
+      throw e;
+    }
+  }
+}

@@ -1,0 +1,106 @@
+/** Reading imported files from their sources, and comparing them with the checksums of their lists. */
+
+import { createHash } from "node:crypto";
+import type { Range } from "../../../fs/live/volume.ts";
+import { DamageError, SourceAwayError } from "../../base/errors.ts";
+import type { SourceFile, SourceReader } from "../../base/import_source.ts";
+import { endOf } from "../../stored/pack/sparse_map.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { Imports } from "../../stored/state/imports.ts";
+import type { Origin } from "../../stored/state/origin.ts";
+
+const ZEROS = new Uint8Array(1 << 20);
+const CHECK_BYTES = 4 << 20;
+
+/** Keeps sources open: make one for each batch of work. */
+export class Origins implements AsyncDisposable {
+  readonly #readers = new Map<number, Promise<SourceReader>>();
+
+  constructor(private readonly archive: Archive) {}
+
+  async open(origin: Origin): Promise<SourceFile> {
+    const nr = origin.import;
+    if (!this.#readers.has(nr)) this.#readers.set(nr, this.#readerOf(nr));
+    return (await this.#readers.get(nr)!).open(origin);
+  }
+
+  async #readerOf(nr: number): Promise<SourceReader> {
+    const record = await new Imports(this.archive).get(nr);
+    if (record !== null) return this.archive.openSource(record.address);
+    throw new SourceAwayError("the record of its import is lost: repeat the import");
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const reader of await Promise.allSettled(this.#readers.values())) {
+      if (reader.status === "fulfilled") await reader.value[Symbol.asyncDispose]();
+    }
+  }
+}
+
+/** Gets a file's data in order. What it does not get is a hole. */
+export class ListedChecksums {
+  readonly #hashes;
+  #at = 0;
+
+  constructor(private readonly origin: Pick<Origin, "path" | "size" | "checksums">) {
+    this.#hashes = Object.entries(origin.checksums ?? {})
+      .map(([name, listed]) => ({ name, listed, hash: createHash(name) }));
+  }
+
+  update(data: Uint8Array, offset: number): void {
+    for (const { hash } of this.#hashes) {
+      for (let at = this.#at; at < offset; at += ZEROS.length) {
+        hash.update(ZEROS.subarray(0, offset - at));
+      }
+      hash.update(data);
+    }
+    this.#at = offset + data.length;
+  }
+
+  /** Throws a DamageError unless all agree. */
+  finish(): void {
+    this.update(ZEROS.subarray(0, 0), this.origin.size);
+    for (const { name, listed, hash } of this.#hashes) {
+      const found = hash.digest("hex");
+      if (found === listed) continue;
+      throw new DamageError(`its source has the ${name} checksum ${found}, and the list ${listed}`);
+    }
+  }
+}
+
+/** Cuts ranges at the multiples of `chunkBytes`. */
+export function* chunked(ranges: Iterable<Range>, chunkBytes: number): Iterable<Range> {
+  for (const range of ranges) {
+    for (let offset = range.offset, end; offset < endOf(range); offset = end) {
+      end = Math.min(endOf(range), offset - offset % chunkBytes + chunkBytes);
+      yield { offset, length: end - offset };
+    }
+  }
+}
+
+/** Reads all of the file, and throws a DamageError unless it has the listed checksums. */
+export async function checkListed(
+  file: SourceFile,
+  origin: Pick<Origin, "path" | "size" | "checksums">,
+  onData: (bytes: number) => void,
+): Promise<void> {
+  const checksums = new ListedChecksums(origin);
+  const buffer = new Uint8Array(Math.min(origin.size, CHECK_BYTES));
+  for await (const range of file.dataRanges()) {
+    for (const { offset, length } of chunked([range], CHECK_BYTES)) {
+      await file.read(buffer.subarray(0, length), offset);
+      checksums.update(buffer.subarray(0, length), offset);
+      onData(length);
+    }
+  }
+  checksums.finish();
+}
+
+/** All bytes of a small file, checked. */
+export async function readListed(file: SourceFile, origin: Origin): Promise<Uint8Array> {
+  const data = new Uint8Array(origin.size), checksums = new ListedChecksums(origin);
+  await file.read(data, 0);
+  checksums.update(data, 0);
+  checksums.finish();
+  return data;
+}

@@ -1,0 +1,89 @@
+/** Reads the parts of a piece from one copy of its pack, and checks them. */
+
+import type { Range } from "../../../fs/live/volume.ts";
+import { DamageError } from "../../base/errors.ts";
+import type { Hashers } from "../../base/hasher.ts";
+import { type Readable, readRange } from "../../base/target.ts";
+import { type ChunkPiece, decodeTable, tableRange } from "../../stored/pack/chunks.ts";
+import { type Piece, sha256Of } from "../../stored/pack/manifest.ts";
+import { clipped, decodeMap } from "../../stored/pack/sparse_map.ts";
+import type { CopyLocation } from "../../stored/copies/listing.ts";
+
+export interface Fetched {
+  /** Where the piece has data, counted from its beginning. Checked. */
+  readonly ranges: readonly Range[];
+  /** Their bytes. **Not checked until the iteration has ended** without a DamageError. */
+  readonly data: AsyncIterable<Uint8Array>;
+}
+
+/** The result takes a piece's data in its order, and gives each part between holes with its place in the file. */
+export function placerOf(piece: Piece, ranges: readonly Range[]) {
+  let nr = 0, filled = 0;
+  return function* (rest: Uint8Array): Generator<[part: Uint8Array, offset: number]> {
+    while (rest.length > 0) {
+      const { offset, length } = ranges[nr], part = rest.subarray(0, length - filled);
+      yield [part, piece.offset + offset + filled];
+      rest = rest.subarray(part.length);
+      if ((filled += part.length) === length) [nr, filled] = [nr + 1, 0];
+    }
+  };
+}
+
+/** A piece or a chunk, as it lies in one copy. */
+export interface PieceCopy extends CopyLocation {
+  readonly piece: ChunkPiece;
+  /** What to read the target through. */
+  readonly source?: Readable;
+}
+
+export const dataSpan = ({ at, length }: Piece): Range => ({ offset: at, length });
+
+/** Where the piece has data, from its map. */
+export async function readRanges(
+  { target, source = target, key, piece }: PieceCopy,
+): Promise<Range[]> {
+  if (piece.map === undefined) return [{ offset: 0, length: piece.length }];
+  const { map, at, offset, bytes, length } = piece.within ?? piece;
+  const found = await readRange(source, key, { offset: at - map!.length, length: map!.length });
+  if (sha256Of(found) !== map!.sha256) {
+    throw new DamageError(`the map of holes before byte ${at} has a wrong checksum`);
+  }
+  const own = { offset: piece.offset - offset, length: piece.bytes };
+  return clipped(decodeMap(found, bytes, length), own);
+}
+
+/** The checksums of the piece's chunks. */
+export const readTable = async (
+  { target, source = target, key, piece }: PieceCopy,
+): Promise<string[]> => decodeTable(await readRange(source, key, tableRange(piece)), piece);
+
+/** As `Fetched` has it. */
+export async function* dataOf(
+  { target, source = target, key, piece }: PieceCopy,
+  hashers: Hashers,
+) {
+  const { at, length, sha256, link } = piece;
+  using hasher = hashers.begin({ length, link });
+  let left = length;
+  for await (const chunk of length > 0 ? source.read(key, { range: dataSpan(piece) }) : []) {
+    if ((left -= chunk.length) < 0) break;
+    await hasher.update(chunk);
+    yield chunk;
+  }
+  if (left !== 0 || (await hasher.finish()).sha256 !== sha256) {
+    throw new DamageError(`the data at byte ${at} has a wrong checksum`);
+  }
+}
+
+/** Proves that one copy has the piece, past this host's caches. DamageError: its bytes are wrong. */
+export async function readPieceBack(
+  copy: PieceCopy,
+  hashers: Hashers,
+  onData?: (n: number) => void,
+) {
+  // A tape has no cache but its last record, and would go back for each piece in that.
+  const { target } = copy, uncached = target.media === undefined;
+  const source: Readable = { read: (key, options) => target.read(key, { ...options, uncached }) };
+  await readRanges({ ...copy, source });
+  for await (const part of dataOf({ ...copy, source }, hashers)) onData?.(part.length);
+}

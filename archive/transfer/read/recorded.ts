@@ -1,0 +1,67 @@
+/** The copies of packs as the volume's records have them, for the search of fetch.ts. */
+
+import { survivable } from "../../base/errors.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import { packsOn } from "../../stored/copies/listing.ts";
+import { PackReader } from "../../stored/copies/pack_reader.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+import { KeptIndex } from "../../stored/index/open.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { findSources } from "../../stored/state/sources.ts";
+import { packTag } from "../../stored/state/stamp.ts";
+import { Fetcher, type KnownCopies, type Through, type Via } from "./fetch.ts";
+
+/** A reader waits for so many segments and points to be indexed. */
+const MOST_STEPS = 500;
+/** One for each batch of work, or each file of a lost pack would ask the targets for their points. */
+const updates = new WeakMap<Copies, Promise<unknown>>();
+
+/** A host whose index is far behind finds less. The keeper's is current, and it copies the file anew. */
+async function piecesInPoints(batch: Copies, ino: number): Promise<Piece[]> {
+  const { archive } = batch;
+  using kept = new KeptIndex(archive, archive.id);
+  const warn = (e: unknown) => {
+    const { message } = survivable(e);
+    archive.monitor.log(`warning: earlier copies of inode ${ino} may be overlooked: ${message}`);
+    return [];
+  };
+  return await kept.repairing(async () => {
+    if (!updates.has(batch)) {
+      const update = findSources(archive).then((sources) => kept.tryUpdate(sources, MOST_STEPS));
+      updates.set(batch, update.catch(warn));
+    }
+    await updates.get(batch);
+    kept.freeze();
+    return kept.index.piecesOf(ino);
+  }).catch(warn);
+}
+
+/** The targets of the file's rule are read first. */
+export function fetcherOf(
+  copies: Copies,
+  { info, verdict }: Pick<Subject, "info"> & Partial<Pick<Subject, "verdict">>,
+  via?: Via,
+): Fetcher {
+  const { archive, records, editions } = copies, reader = new PackReader(copies, verdict?.copies);
+  const known: KnownCopies = {
+    editions,
+    read: async (id, read, locations) =>
+      await reader.read({ id, record: await records.get(id), locations }, read),
+    list: (target, pack) => Array.fromAsync(packsOn(target, pack)),
+    async isExpected(target, pack) {
+      const record = await records.reread(pack), isOwn = info.xattrs.has(packTag(pack));
+      // A surplus pack without a record was reclaimed.
+      return (record !== null || isOwn) && reader.targetsOf(record).includes(target);
+    },
+    piecesOf: (ino) => piecesInPoints(copies, ino),
+  };
+  const through: Through = async (found, read) =>
+    await read({ ...found, source: await copies.sharedReads.sourceOf(found.piece, found) });
+  return new Fetcher(archive, known, info.ino, via, through);
+}
+
+/** Lets files that are about to be staged share requests. */
+export function expectReadsOf({ sharedReads }: Copies, files: readonly Subject[]): void {
+  const offline = files.filter(({ info }) => info.offlineBlocks > 0);
+  sharedReads.expect(offline.flatMap(({ stamp }) => stamp?.pieces ?? []));
+}

@@ -1,0 +1,69 @@
+/**
+ * The order in which to read the pieces of a file from tape. Several drives that wrote the file have put
+ * its pieces on their cartridges in turn, and a later version has its changes behind the rest. Reading
+ * by offset would change the cartridge, or wind it back, at each piece.
+ */
+
+import { survivable } from "../../base/errors.ts";
+import { tapesOf } from "../../base/media.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { stampForStaging } from "../../stored/state/stamp.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { PackReader } from "../../stored/copies/pack_reader.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+
+export interface TapePlace {
+  /** With the name of its target. */
+  readonly cartridge: string;
+  readonly file: number;
+  /** Within that file. */
+  readonly at: number;
+}
+
+/** Null unless the copy that is read first is on tape. */
+async function placeOf(
+  copies: Copies,
+  { verdict }: Subject,
+  piece: Piece,
+): Promise<TapePlace | null> {
+  const record = await copies.records.get(piece.pack);
+  const [{ name }] = new PackReader(copies, verdict?.copies).targetsOf(record);
+  const [copy] = copies.locationsOn([name], record),
+    place = copy && tapesOf(copy.target)?.placeOf(copy.key);
+  return place ? { cartridge: `${name} ${place.barcode}`, file: place.file, at: piece.at } : null;
+}
+
+/** Where each of the files begins. */
+export async function tapePlaces(archive: Archive, files: readonly Subject[]) {
+  if (files.length === 0 || !archive.targets.values().some(tapesOf)) return [];
+  const copies = await Copies.of(archive);
+  return await Promise.all(files.map((file) => {
+    const piece = stampForStaging(file.info)?.pieces[0];
+    // A record that cannot be read fails that file alone, when it is staged.
+    return piece && placeOf(copies, file, piece).catch((e) => survivable(e) && null);
+  }));
+}
+
+/**
+ * Gathers the pieces whose first copy is on tape by cartridge, front to back. The first piece stays
+ * the first, and the pieces that come from elsewhere keep their order.
+ */
+export async function inTapeOrder(copies: Copies, subject: Subject, pieces: readonly Piece[]) {
+  if (pieces.length < 3 || !copies.archive.targets.values().some(tapesOf)) return pieces;
+  const placed: { piece: Piece; cartridge: string | null; file: number }[] = [];
+  for (const piece of pieces) {
+    const { cartridge = null, file = 0 } = await placeOf(copies, subject, piece) ?? {};
+    placed.push({ piece, cartridge, file });
+  }
+  return [...Map.groupBy(placed, ({ cartridge }) => cartridge)].flatMap(([cartridge, group]) => {
+    if (cartridge !== null) group.sort((a, b) => a.file - b.file || a.piece.at - b.piece.at);
+    const all = group.map(({ piece }) => piece);
+    return rotated(all, Math.max(0, all.indexOf(pieces[0])));
+  });
+}
+
+export const rotated = <T>(all: readonly T[], first: number): T[] => [
+  ...all.slice(first),
+  ...all.slice(0, first),
+];

@@ -1,0 +1,98 @@
+/** Makes a volume the owner of an archive's targets. Their former owner can then only read them. */
+
+import { unreadable } from "../../base/first_readable.ts";
+import { POINTS } from "../../stored/catalog/documents.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import { isTargetFailure } from "../../base/errors.ts";
+import { trustClock } from "../../stored/state/clock.ts";
+import { type Archive, Home } from "../../stored/state/home.ts";
+import { claim, requireDistinct, requireOwnedByListing } from "../../stored/state/ownership.ts";
+import { isRestoreDue, markUnread } from "../../stored/state/unread.ts";
+import { isCovered } from "./coverage.ts";
+import type { Adoption } from "../history/results.ts";
+import {
+  attach,
+  findSources,
+  formatOf,
+  type Source,
+  type Sources,
+} from "../../stored/state/sources.ts";
+
+/** Those of the usable targets that refuse this volume. */
+export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise<Source[]> {
+  const home = await Home.find(env.volume), foreign: Source[] = [];
+  if (home === null) return [...sources.usable];
+  for (const source of sources.usable) {
+    await requireOwnedByListing({ ...env, home, id: sources.archive }, source.target).catch((e) => {
+      if (isTargetFailure(unreadable(e), "foreign")) foreign.push(source);
+    });
+  }
+  return foreign;
+}
+
+/** The new era follows all earlier ones, whatever the clock says. Its first point is a base. */
+async function beginEra(env: ArchiveEnv, sources: Sources, isPartial: boolean): Promise<Archive> {
+  const archive = await attach(env, sources);
+  await archive.home.raiseFormat(formatOf(sources));
+  if (isPartial) await archive.home.set("partial", true);
+  let newest = (await archive.home.get("era"))!, lastActive = 0;
+  for (const { target, labelling } of sources.usable) {
+    const head = await POINTS.find(target, (await POINTS.numbers(target)).at(-1) ?? 0);
+    newest = Math.max(newest, labelling.label?.era ?? 0, head?.era ?? 0);
+    lastActive = Math.max(lastActive, head?.time ?? 0);
+  }
+  // A new host's clock must not make the old points expire.
+  if (lastActive > 0) await trustClock(archive, lastActive);
+  await archive.home.set("era", Math.max(newest + 1, env.clock.now()));
+  return archive;
+}
+
+/** Those that may have what the volume lacks: it is new, has gone back in time, or did not know them. */
+async function uncovered(env: ArchiveEnv, id: string, foreign: readonly Source[]) {
+  const home = await Home.find(env.volume), found: Source[] = [];
+  for (const source of foreign) {
+    if (home === null || !await isCovered({ ...env, home, id }, source)) found.push(source);
+  }
+  return found;
+}
+
+/** Can be repeated for a target that was away. */
+export async function adopt(
+  env: ArchiveEnv,
+  { dryRun = false }: { dryRun?: boolean | undefined } = {},
+): Promise<Adoption> {
+  using _lock = await env.spool.lock("catalog");
+  const sources = await findSources(env), names = new Map<string, string>();
+  for (const { target, labelling: { label } } of sources.usable) {
+    if (label !== null) requireDistinct(names, target, label.target);
+  }
+  const foreign = await foreignSources(env, sources), targets: Adoption["targets"][number][] = [];
+  const unread = await uncovered(env, sources.archive, foreign), home = await Home.find(env.volume);
+  const needsRestore = home === null || unread.length > 0 || await isRestoreDue({ ...env, home });
+  const archive = dryRun || foreign.length === 0
+    ? null
+    : await beginEra(env, sources, needsRestore);
+  for (const source of sources.usable) {
+    const { name } = source.target, { label } = source.labelling;
+    if (!foreign.includes(source)) {
+      targets.push({ name, outcome: "owned", message: `target ${name}: already this volume's` });
+      continue;
+    }
+    try {
+      if (archive !== null && label !== null && unread.includes(source)) {
+        await markUnread(archive.home, label.target);
+      }
+      if (archive !== null) await claim(archive, source.target, source.labelling);
+      const what = `${dryRun ? "would be " : ""}adopted${
+        label ? ` from volume ${label.volume}` : ""
+      }`;
+      targets.push({ name, outcome: "adopted", message: `target ${name}: ${what}` });
+    } catch (e) {
+      targets.push({ name, outcome: "failed", message: unreadable(e).message });
+    }
+  }
+  for (const { target: name, message } of sources.unusable) {
+    targets.push({ name, outcome: "failed", message });
+  }
+  return { archive: sources.archive, needsRestore, targets };
+}

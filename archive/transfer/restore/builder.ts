@@ -1,0 +1,179 @@
+/**
+ * Compares a plan with the volume and makes what is missing, depth first. A directory gets its own
+ * fields, which open it to its users, as soon as all below it is there.
+ *
+ * Invariants:
+ * - Nothing that is there is changed, unless a restore has left it unfinished.
+ * - Each step takes one name in a directory that is known by its inode, so none follows a link.
+ * - Nothing is added below a directory once this restore has finished it.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import { EEXIST, ENOTDIR } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, WholeInode } from "../../../fs/live/volume.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import { survivable } from "../../base/errors.ts";
+import { isDirectory } from "../../stored/state/inodes.ts";
+import { Building, type Found, linkOf, type Orders, type Place } from "./building.ts";
+import { FileBuilder, type PlacedFile } from "./file_builder.ts";
+import { UNFINISHED } from "../../stored/index/inodes.ts";
+import { IMAGINED, newDirectory } from "../build/new_inodes.ts";
+import { isWithin, namesOf, parentOf } from "../history/paths.ts";
+import type { Plan, PlannedDirectory, PlannedFile } from "../plan/plan.ts";
+import { differenceOf, wouldExpose } from "../build/taken_names.ts";
+
+/** The inode of a directory that was made, or what has its name. */
+type Ensured = number | Exclude<Found, null>;
+
+export class Builder {
+  /** Whether something else had the name of a directory, so that all below it was left out. */
+  hasSkippedTree = false;
+  readonly #building: Building;
+  readonly #files: FileBuilder;
+  readonly #plan: Plan;
+
+  constructor(private readonly env: ArchiveEnv, private readonly orders: Orders) {
+    this.#building = new Building(env, orders);
+    this.#files = new FileBuilder(this.#building);
+    this.#plan = orders.plan;
+  }
+
+  get counts(): Building["counts"] {
+    return this.#building.counts;
+  }
+
+  /** Does the work of one share, beginning with the paths `first`, which the plan must have. */
+  async run(share: number, first: readonly string[]): Promise<void> {
+    const plan = this.#plan;
+    if (plan.typeAt("") === null) return;
+    if (!plan.directoryAt("").isTaken) await this.#root(plan.directoryAt(""));
+    for (const path of [...first, ""]) {
+      if (plan.typeAt(path) === "other") await this.#build(plan.takeFileAt(path, share), null);
+      else if (plan.beginTree(plan.directoryAt(path), share)) {
+        await this.#tree(await this.#reach(path), share);
+      }
+    }
+  }
+
+  async #tree(dir: PlannedDirectory, share: number): Promise<void> {
+    const plan = this.#plan, { workshop, isNewVolume } = this.orders;
+    for (const files of plan.takeFilesIn(dir, share)) await this.#build(files, dir);
+    for (const batch of plan.directoriesIn(dir, share)) {
+      await this.#directories(batch.filter(({ isTaken }) => !isTaken), dir.ino);
+      for (const below of batch) {
+        if (plan.beginTree(below, share)) await this.#tree(plan.directoryAt(below.path), share);
+      }
+    }
+    if (workshop === null || !dir.isUnfinished || dir.share !== share) return;
+    const onRefusal = (why: string) => this.#building.tell("failed", dir.path, why);
+    const finish = () =>
+      workshop.finishDirectory(dir.ino!, dir.item!.record, onRefusal, isNewVolume);
+    await this.#building.each([dir], ({ path }) => path, finish);
+  }
+
+  /** `dir` is where most of their names are. The directories of the others are made on the way. */
+  async #build(files: readonly PlannedFile[], dir: PlannedDirectory | null): Promise<void> {
+    const placed: PlacedFile[] = [];
+    for (const { item, paths } of files) {
+      const places: Place[] = [];
+      for (const path of paths) {
+        const above = parentOf(path);
+        places.push({ path, parent: (above === dir?.path ? dir : await this.#reach(above)).ino });
+      }
+      placed.push({ item, places });
+    }
+    await this.#files.build(placed);
+  }
+
+  /** The directory at `path`, after those that lead to it were made. */
+  async #reach(path: string): Promise<PlannedDirectory> {
+    const way: PlannedDirectory[] = [];
+    let dir = this.#plan.directoryAt(path);
+    for (; !dir.isTaken; dir = this.#plan.directoryAt(parentOf(dir.path))) way.push(dir);
+    for (const next of way.toReversed()) {
+      await this.#directories([next], dir.ino);
+      dir = this.#plan.directoryAt(next.path);
+    }
+    return dir;
+  }
+
+  async #root(root: PlannedDirectory): Promise<void> {
+    const { to } = this.orders, names = namesOf(to);
+    let ino = ROOT_INO, isUnfinished = this.orders.isNewVolume;
+    for (const [i, path] of names.entries()) {
+      const record = i === names.length - 1 ? root.item?.record ?? null : null;
+      const [found] = await this.#ensure([{ parent: ino, path, record }]);
+      if (found instanceof FsError) throw found;
+      if (typeof found !== "number" && (found === "unreachable" || !isDirectory(found))) {
+        throw new FsError(ENOTDIR, `${to}: not a directory`);
+      }
+      isUnfinished = typeof found === "number" || found.xattrs.has(UNFINISHED);
+      ino = typeof found === "number" ? found : found.ino;
+    }
+    this.#plan.setDirectory(root, ino, isUnfinished && root.item !== null);
+  }
+
+  async #directories(dirs: readonly PlannedDirectory[], parent: number | null): Promise<void> {
+    const building = this.#building;
+    const ensured = await this.#ensure(
+      dirs.map(({ path, item }) => ({ parent, path, record: item?.record ?? null })),
+    );
+    for (const [i, dir] of dirs.entries()) {
+      const found = ensured[i], { path, item } = dir;
+      if (typeof found === "number") {
+        this.#plan.setDirectory(dir, found, item !== null);
+        if (item === null) {
+          building.tell("note", path, "its owner is not known: only root can enter it");
+        }
+        building.countRestored(path, 0);
+        continue;
+      }
+      building.forgo(item);
+      this.#plan.setDirectory(dir, null, false);
+      if (found instanceof FsError) building.fail(path, found);
+      else if (found !== "unreachable") this.#useExisting(dir, found);
+    }
+  }
+
+  #useExisting(dir: PlannedDirectory, info: InodeInfo): void {
+    const building = this.#building, { path, item } = dir;
+    if (!isDirectory(info) || item !== null && wouldExpose(info, item.record)) {
+      this.hasSkippedTree = true;
+      const what = isDirectory(info) ? "another owner" : "another type";
+      return building.tell("differs", path, `exists with ${what}: nothing below it was restored`);
+    }
+    const isUnfinished = item !== null && info.xattrs.has(UNFINISHED);
+    const difference = item === null || isUnfinished ? null : differenceOf(info, item.record);
+    if (difference !== null) building.tell("note", path, `exists with ${difference}`);
+    this.#plan.setDirectory(dir, info.ino, isUnfinished);
+    if (this.orders.paths.some((asked) => isWithin(path, asked))) this.counts.present++;
+  }
+
+  /** Makes the directories whose names are free. */
+  async #ensure(wanted: readonly (Place & { record: InodeRecord | null })[]): Promise<Ensured[]> {
+    const found = await this.#building.find(wanted), now = this.env.clock.now();
+    const inodes = wanted.filter((_, i) => found[i] === null)
+      .map((place) => newDirectory(linkOf(place), place.record, now));
+    const made = (await this.#make(inodes)).values(), ensured: Ensured[] = [];
+    for (const [i, place] of wanted.entries()) {
+      const one = found[i] ?? made.next().value!;
+      // Another node may have made it since it was looked up.
+      const isTaken = one instanceof FsError && one.errno === EEXIST;
+      ensured.push(isTaken ? (await this.#building.find([place]))[0] ?? one : one);
+    }
+    return ensured;
+  }
+
+  /** Their attributes come when they are finished, so none is refused here. */
+  async #make(inodes: readonly WholeInode[]): Promise<(number | FsError)[]> {
+    const { workshop } = this.orders, made: (number | FsError)[] = [];
+    if (workshop === null) return inodes.map(() => IMAGINED);
+    for (const [i, result] of (await this.env.volume.make(inodes)).entries()) {
+      if (result === null) await this.#building.pause();
+      made.push(result ?? await workshop.makeInSteps(inodes[i], () => {}).catch(survivable));
+    }
+    return made;
+  }
+}

@@ -1,0 +1,113 @@
+/** What the parts of a builder share: its orders, its counts, and work on many names at once. */
+
+import { ENOSPC, EROFS } from "../../../format/errno.ts";
+import type { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import { SpoolError, survivable } from "../../base/errors.ts";
+import { inFlight } from "../../base/in_flight.ts";
+import type { Item } from "../history/inventory.ts";
+import type { KnownPacks } from "../history/known_packs.ts";
+import { IMAGINED } from "../build/new_inodes.ts";
+import type { Pardon } from "./pardon.ts";
+import { join, nameOf } from "../history/paths.ts";
+import { bytesOf, type Plan } from "../plan/plan.ts";
+import type { Outcome, Tell } from "../history/results.ts";
+import type { Workshop } from "../build/workshop.ts";
+
+export interface Orders {
+  readonly plan: Plan;
+  readonly packs: KnownPacks;
+  /** Null in a dry run. */
+  readonly workshop: Workshop | null;
+  readonly pardon: Pardon | null;
+  /** What was asked for. The plan also has the directories above. */
+  readonly paths: readonly string[];
+  readonly to: string;
+  /** Whether the root gets the archive's fields although it exists, and pins come back. */
+  readonly isNewVolume: boolean;
+  readonly tell: Tell;
+}
+
+export interface Place {
+  readonly path: string;
+  /** The inode of its directory; null if that is not there. */
+  readonly parent: number | null;
+}
+
+/** What has a name now. Null: nothing; `unreachable`: its directory is not there. */
+export type Found = InodeInfo | null | FsError | "unreachable";
+
+const IN_FLIGHT = 16;
+const NAMES_PER_PAUSE = 512;
+
+export const linkOf = ({ parent, path }: Place): Link => ({ parent: parent!, name: nameOf(path) });
+
+export class Building {
+  readonly counts = { restored: 0, bytes: 0, present: 0, uncompared: 0 };
+  #sincePause = 0;
+
+  constructor(readonly env: ArchiveEnv, readonly orders: Orders) {}
+
+  /**
+   * Calls to the mount may block the event loop. A request to a target takes many of its turns, and has
+   * a deadline.
+   */
+  pause(): Promise<void> {
+    this.#sincePause = 0;
+    return this.env.clock.sleep(0);
+  }
+
+  /** Reports the failure of one path, unless all others would fail too: then it ends the restore. */
+  fail(path: string, e: unknown): void {
+    const { errno, message } = survivable(e);
+    if (e instanceof SpoolError || errno === ENOSPC || errno === EROFS) throw e;
+    this.tell("failed", path, message);
+  }
+
+  each<T>(items: Iterable<T>, pathOf: (item: T) => string, work: (item: T) => Promise<void>) {
+    return inFlight(IN_FLIGHT, items, async (item) => {
+      this.env.signal.throwIfAborted();
+      try {
+        await work(item);
+      } catch (e) {
+        this.fail(pathOf(item), e);
+      }
+    });
+  }
+
+  async find(places: readonly Place[]): Promise<Found[]> {
+    if ((this.#sincePause += places.length) >= NAMES_PER_PAUSE) await this.pause();
+    const { volume } = this.env;
+    const isReal = ({ parent }: Place) => parent !== null && parent !== IMAGINED;
+    const inos = await volume.lookupAll(places.filter(isReal).map(linkOf));
+    const infos = await volume.describe(inos.filter((ino) => typeof ino === "number"));
+    let nextIno = 0, nextInfo = 0;
+    return places.map((place) => {
+      if (!isReal(place)) return place.parent === null ? "unreachable" : null;
+      const ino = inos[nextIno++];
+      return typeof ino === "number" ? infos[nextInfo++] : ino;
+    });
+  }
+
+  countRestored(path: string, bytes: number): void {
+    const { restored } = this.env.monitor.done;
+    this.counts.restored++;
+    this.counts.bytes += bytes;
+    restored.files++;
+    restored.bytes += bytes;
+    this.tell("restored", path, this.orders.workshop === null ? "would be restored" : "restored");
+  }
+
+  /** It is no longer part of the work ahead. */
+  forgo(item: Item | null): void {
+    const { expected } = this.env.monitor;
+    if (expected === null) return;
+    expected.files--;
+    expected.bytes -= item === null ? 0 : bytesOf(item);
+  }
+
+  tell(kind: Outcome, path: string, message: string): void {
+    this.orders.tell({ kind, path: join(this.orders.to, path), message });
+  }
+}

@@ -1,0 +1,46 @@
+/**
+ * Whether a volume has all that a target holds. A finished `restore --all` notes a checksum of each
+ * target's listing, and `adopt` compares it: the former owner may have gone on writing since.
+ */
+
+import { createHash } from "node:crypto";
+import { FsError } from "../../../fs/io/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { POINTS } from "../../stored/catalog/documents.ts";
+import { type Archive, Home } from "../../stored/state/home.ts";
+import { hasWrittenLast } from "../../stored/state/ownership.ts";
+import type { Source } from "../../stored/state/sources.ts";
+
+async function digestOf({ target }: Source): Promise<string> {
+  const hash = createHash("sha256");
+  for (const folder of [POINTS.folder, "packs/"]) {
+    for await (const key of target.list(folder)) hash.update(`${key}\n`);
+  }
+  return hash.digest("hex");
+}
+
+/** By the id of each target that can be listed. Take them before the catalog is read. */
+export async function listingDigests(sources: readonly Source[]): Promise<Map<string, string>> {
+  const digests = new Map<string, string>();
+  for (const source of sources) {
+    const digest = await digestOf(source).catch(unreadable);
+    if (!(digest instanceof FsError)) digests.set(keyOf(source), digest);
+  }
+  return digests;
+}
+
+const keyOf = ({ target, labelling }: Source): string => labelling.label?.target ?? target.name;
+
+export async function noteRestored(
+  home: Home,
+  digests: ReadonlyMap<string, string>,
+): Promise<void> {
+  for (const [id, digest] of digests) await home.set(`restored.${id}`, digest);
+}
+
+/** False if the target may have points or packs that this volume has neither written nor restored. */
+export async function isCovered(archive: Archive, source: Source): Promise<boolean> {
+  if (await hasWrittenLast(archive, source.target, source.labelling)) return true;
+  const restored = await archive.home.get(`restored.${keyOf(source)}`);
+  return restored !== null && restored === await digestOf(source).catch(unreadable);
+}

@@ -1,0 +1,199 @@
+/**
+ * Finds the files that a repair has dropped (state/dropped.ts): those that the archive had when it
+ * began, and that the volume lacks.
+ *
+ * What users have deleted between the last restore point and the first look counts too. What they
+ * delete later does not, since that look keeps the inode numbers.
+ *
+ * Invariant: a look that could not read all of the archive restores what it has found, but is neither
+ * recorded nor settles anything: what it could not read may know further files.
+ */
+
+import { EIO, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { requireMemory } from "../../base/memory.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { type DroppedState, droppedState, droppedText } from "../../stored/state/dropped.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import type { Dropped } from "../../stored/state/home_values.ts";
+import { findSources } from "../../stored/state/sources.ts";
+import type { Point } from "../history/history.ts";
+import type { Inventory } from "../history/inventory.ts";
+import { consult } from "../history/load.ts";
+import { isUsersPath, join, parentOf } from "../history/paths.ts";
+import type { LastState, Tell } from "../history/results.ts";
+
+const BATCH = 1024;
+/** All must fit into one attribute. */
+const MAX_RUNS = 1000, MAX_NAMED = 10, MAX_NAMED_LENGTH = 512;
+
+interface Found {
+  readonly ino: number;
+  readonly paths: readonly string[];
+  /** Null: it was copied after the last point. */
+  readonly point: Point | null;
+}
+
+interface Look {
+  /** By inode. */
+  readonly found: readonly Found[];
+  readonly isWhole: boolean;
+}
+
+export const NOT_ALL_READ = "not all of the archive can be read now";
+
+/** The repair of that time, and which inodes it can have dropped. */
+type Suspicion = readonly [repairAt: number, isSuspect: (ino: number) => boolean];
+
+function suspicionsOf({ dropped: { repairs, inodes }, unseen }: DroppedState): Suspicion[] {
+  const isNoted = (ino: number) => inodes.some(([first, last]) => first <= ino && ino <= last);
+  const noted = repairs.map((at): Suspicion => [at, isNoted]);
+  return unseen === null ? noted : [...noted, [unseen, () => true]];
+}
+
+/** What cannot be read is not known to be there, nor to be gone. */
+async function* missingOf({ volume, signal }: Archive, inos: Iterable<number>) {
+  for (const batch of batchesOf(inos, BATCH)) {
+    signal.throwIfAborted();
+    for (const [i, info] of (await volume.describe(batch)).entries()) {
+      if (!(info instanceof FsError)) continue;
+      if (info.errno !== ENOENT) {
+        throw new FsError(info.errno, `inode ${batch[i]}: ${info.message}`);
+      }
+      yield batch[i];
+    }
+  }
+}
+
+async function* lostBy(
+  archive: Archive,
+  { history, packed }: Inventory,
+  [repairAt, isSuspect]: Suspicion,
+): AsyncIterable<Found> {
+  const era = (await archive.home.get("era"))!;
+  const point = history.points.ofEra(era).reduce<Point | null>(
+    (last, one) => one.time <= repairAt ? one : last,
+    null,
+  );
+  if (point !== null) {
+    if (point.damage !== null) throw new FsError(EIO, point.damage);
+    for await (
+      const ino of missingOf(archive, Iterator.from(history.inodesAt(point)).filter(isSuspect))
+    ) {
+      const paths = history.recordAt(point, ino)!.links.map(([parent, name]) => {
+        const dir = history.recordAt(point, parent);
+        return dir === null ? "" : join(history.pathOf(point, dir), name);
+      });
+      yield { ino, paths, point };
+    }
+  }
+  const copied = new Map<number, readonly string[]>();
+  for (const ino of packed.inodesWithin(era, "").filter(isSuspect)) {
+    await packed.loadInode(era, ino);
+    const versions = packed.versions(era, ino);
+    if (point !== null && versions.length > 0 && versions.every(({ time }) => time <= point.time)) {
+      break;
+    }
+    const version = versions.find(({ time }) => time <= repairAt);
+    if (version !== undefined && !(point && history.recordAt(point, ino))) {
+      copied.set(ino, version.paths);
+    }
+  }
+  for await (const ino of missingOf(archive, copied.keys())) {
+    yield { ino, paths: copied.get(ino)!, point: null };
+  }
+}
+
+/** The archive's own records are left to `verify`, which makes them again. */
+async function findDropped(archive: Archive, state: DroppedState): Promise<Look> {
+  const tell: Tell = ({ message }) => archive.monitor.log(`warning: ${message}`);
+  const reading = { env: archive, sources: await findSources(archive), tell, mayThaw: false };
+  using _phase = archive.monitor.begin("looking for files that fsck has dropped", "file");
+  using consulted = await consult(reading, { replays: false }, async (inventory) => {
+    const { history, packs, packed } = inventory, all = new Map<number, Found>();
+    for (const suspicion of suspicionsOf(state)) {
+      for await (const found of lostBy(archive, inventory, suspicion)) {
+        const paths = found.paths.filter(isUsersPath);
+        if (paths.length > 0) all.set(found.ino, { ...found, paths });
+        requireMemory("/", all.size, "deleted files");
+      }
+    }
+    const isWhole = !history.hasObstacle && packs.isListComplete &&
+      !packed.unread.some(({ since }) => since === Infinity);
+    return { found: [...all.values()].sort((a, b) => a.ino - b.ino), isWhole };
+  });
+  return consulted.result;
+}
+
+/** Of ascending numbers. Where there are too many runs, the smallest gaps are part of them. */
+function runsOf(inos: readonly number[]): [number, number][] {
+  const gaps = inos.slice(1).map((ino, i) => ino - inos[i]).sort((a, b) => b - a);
+  const bridged = gaps[MAX_RUNS - 1] ?? 1, runs: [number, number][] = [];
+  for (const ino of inos) {
+    const run = runs.at(-1);
+    if (run !== undefined && ino - run[1] <= bridged) run[1] = ino;
+    else runs.push([ino, ino]);
+  }
+  return runs;
+}
+
+/** What is outstanding after a whole look at the repair `unseen`. */
+function outstanding(before: Dropped, unseen: number, { found }: Look): Dropped {
+  return {
+    seen: unseen,
+    repairs: found.length === 0 ? [] : [...before.repairs, unseen],
+    inodes: runsOf(found.map(({ ino }) => ino)),
+    files: found.length,
+    named: found.slice(0, MAX_NAMED).map(({ paths }) => paths[0].slice(0, MAX_NAMED_LENGTH)),
+  };
+}
+
+/** What is outstanding, after a look at a repair that is new. It costs little while there is none. */
+export async function noteDropped(
+  archive: Archive,
+  { dryRun = false }: { dryRun?: boolean | undefined } = {},
+): Promise<Dropped> {
+  const state = await droppedState(archive, await archive.volume.damage());
+  if (state.unseen === null) return state.dropped;
+  const look = await findDropped(archive, state);
+  if (!look.isWhole) throw new FsError(EIO, NOT_ALL_READ);
+  const dropped = outstanding(state.dropped, state.unseen, look);
+  if (!dryRun) await archive.home.set("dropped", dropped);
+  return dropped;
+}
+
+/**
+ * What a restore has to name. A directory brings what was in it. `seen` is the repair that such a restore
+ * settles, and null if there may be further files.
+ */
+export async function droppedPaths(archive: Archive, options: { dryRun?: boolean | undefined }) {
+  const state = await droppedState(archive, await archive.volume.damage());
+  const { dropped, unseen } = state, points = new Map<string, LastState | null>();
+  const look = unseen === null && dropped.files === 0
+    ? { found: [], isWhole: true }
+    : await findDropped(archive, state);
+  const { found, isWhole } = look;
+  if (found.length === 0 && !isWhole) {
+    throw new FsError(EIO, `${NOT_ALL_READ}, and the rest knows of no file that fsck has dropped`);
+  }
+  if (found.length === 0 && unseen === null && dropped.files > 0) {
+    throw new FsError(
+      ENOENT,
+      `${droppedText(dropped.files)}, and the archive no longer has any of them`,
+    );
+  }
+  if (isWhole && unseen !== null && !options.dryRun) {
+    await archive.home.set("dropped", outstanding(dropped, unseen, look));
+  }
+  for (const { ino, paths, point } of found) {
+    for (const path of paths) points.set(path, point && { point: point.id, ino });
+  }
+  const own = [...points].filter(([path, last]) =>
+    last === null || points.get(parentOf(path))?.point !== last.point
+  ).sort(([a], [b]) => a < b ? -1 : 1);
+  const lastStates = new Map(
+    own.flatMap(([path, last]) => last === null ? [] : [[path, last] as const]),
+  );
+  const seen = isWhole ? unseen ?? dropped.seen : null;
+  return { seen, paths: own.map(([path]) => path), lastStates };
+}

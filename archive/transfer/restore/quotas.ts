@@ -1,0 +1,24 @@
+/** Gives a restored volume the quotas that its restore point has. */
+
+import { HOME_NAME } from "../../../format/archive_names.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { quotaOf, QUOTAS_NAME, readQuotas, setLimits } from "../../stored/state/quotas.ts";
+import type { History, Point } from "../history/history.ts";
+
+/** Those that the volume has already stay as they are. Returns how many it has set. */
+export async function restoreQuotas(archive: Archive, history: History, at = Infinity) {
+  const later = (last: Point | null, point: Point) =>
+    !point.partial && point.time <= at ? point : last;
+  const point = history.points.from().reduce(later, null);
+  const folder = point && history.recordOfPath(point, `${HOME_NAME}/${QUOTAS_NAME}`);
+  if (!folder || folder.isFormer) return 0;
+  const present = new Set((await readQuotas(archive))?.map(({ kind, id }) => `${kind}.${id}`));
+  let count = 0;
+  for (const [name, { ino, xattrs }] of history.children(point, folder.record.ino)) {
+    const quota = quotaOf(name, { ino, xattrs: new Map(xattrs) });
+    if (quota === null || quota.id === "0" || present.has(name)) continue;
+    await setLimits(archive, quota, quota.limits);
+    count++;
+  }
+  return count;
+}

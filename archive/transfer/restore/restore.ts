@@ -1,0 +1,177 @@
+/** Brings back files, trees or a whole volume: offline, so that their data comes on demand. */
+
+import { EINVAL, ENOENT } from "../../../format/errno.ts";
+import { printable } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import { locationsOf } from "../../stored/copies/listing.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { type PackRecord, PackRecords } from "../../stored/state/pack_records.ts";
+import { hasPins } from "../../stored/state/pins.ts";
+import { packsInUse } from "../../stored/state/stamp.ts";
+import { foreignSources } from "./adopt.ts";
+import { Builder } from "./builder.ts";
+import { listingDigests, noteRestored } from "./coverage.ts";
+import { inFlight } from "../../base/in_flight.ts";
+import type { Inventory } from "../history/inventory.ts";
+import type { KnownPack, KnownPacks } from "../history/known_packs.ts";
+import { Pardon } from "./pardon.ts";
+import { normalized } from "../history/paths.ts";
+import { JOINT, type Plan } from "../plan/plan.ts";
+import { planPaths } from "../plan/plan_paths.ts";
+import { restoreQuotas } from "./quotas.ts";
+import type { RestoreRequest, RestoreResult, Tell } from "../history/results.ts";
+import { attach, findSources, learnTarget } from "../../stored/state/sources.ts";
+import { checkShare, endShare, forgetShares } from "./shares.ts";
+import { Workshop } from "../build/workshop.ts";
+
+/** Tells a pack that was reclaimed from one that is lost. The last point may still have its record. */
+function isReclaimedAmong(packs: KnownPacks, pack: KnownPack): boolean {
+  if (pack.locations.length > 0) return false;
+  if (pack.isGone) return true;
+  if (!packs.isListComplete) return false;
+  return !pack.isNamed ||
+    packs.otherEditions(pack).some((other) =>
+      other.locations.length > 0 && packs.isLater(other, pack)
+    );
+}
+
+/** A volume that has gone back in time still has records of the packs that were reclaimed since. */
+async function dropStaleRecords(archive: Archive, isReclaimed: (id: string) => boolean) {
+  const records = new PackRecords(archive), stale: PackRecord[] = [];
+  for await (const record of records.all()) if (isReclaimed(record.id)) stale.push(record);
+  for (const record of stale) {
+    if ((await Array.fromAsync(packsInUse(archive.volume, record.id))).length > 0) continue;
+    // A running agent may have stored it since the targets were listed.
+    const locations = await locationsOf(archive.targets.values(), record.id);
+    if (locations.length === 0) await records.remove(record);
+  }
+}
+
+/** The records come before the files, which can then be staged and released at once. */
+async function prepare(
+  archive: Archive,
+  { history, packs }: Inventory,
+  plan: Plan,
+  pardon: Pardon,
+  isAll: boolean,
+) {
+  for (const [name, id] of history.targets) {
+    if (archive.targets.has(name)) await learnTarget(archive.home, name, id);
+  }
+  const isReclaimed = (id: string) => isReclaimedAmong(packs, packs.get(id));
+  if (isAll && packs.isListComplete) await dropStaleRecords(archive, isReclaimed);
+  await pardon.renew();
+  const write = async (id: string) => {
+    if (!pardon.missed.has(id) && !packs.stranded.has(id)) await packs.writeRecord(archive, id);
+  };
+  await inFlight(8, plan.packs, write);
+  // Packs of earlier versions are verified and repaired like the others.
+  const isKept = (id: string) => !plan.packs.has(id) && packs.wasVerified(id) && !isReclaimed(id);
+  if (isAll) await inFlight(8, packs.indexedIds().filter(isKept), write);
+  return await Workshop.open(archive);
+}
+
+function requireInPlan(plan: Plan, first: readonly string[]): void {
+  const unknown = first.find((path) => plan.typeAt(path) === null);
+  if (unknown === undefined) return;
+  const message = `${
+    printable(unknown)
+  }: it is not among what is restored, so it cannot come first`;
+  throw new FsError(ENOENT, message);
+}
+
+/** Why another `restore --all` may bring back more, or null. */
+function leftOut({ packs, history, packed }: Inventory, builder: Builder): string | null {
+  const until = "nothing is reclaimed until `restore --all` has";
+  if (!packs.isListComplete) {
+    return `not all targets were read: ${until} read all that the configuration names`;
+  }
+  if (history.hasObstacle || packed.unread.some(({ since }) => since === Infinity)) {
+    return `a part of the archive cannot be read now: ${until} read it`;
+  }
+  if (!builder.hasSkippedTree) return null;
+  return `a directory was left out: move aside what has its name; ${until} brought it back`;
+}
+
+/** Replaces nothing, and can be run again after an interruption. */
+export async function restore(
+  env: ArchiveEnv,
+  request: RestoreRequest,
+  listener: Tell,
+): Promise<RestoreResult> {
+  const paths = request.all ? [""] : (request.paths ?? []).map(normalized);
+  if (paths.length === 0) throw new FsError(EINVAL, "name what to restore, or --all");
+  const to = normalized(request.to ?? ""), isAll = paths.includes("") && to === "";
+  const { share } = request, first = (request.first ?? []).map(normalized);
+  if (share && !request.all) throw new FsError(EINVAL, "only a restore of everything has shares");
+  if (share) checkShare(share);
+  let problems = 0, isIncomplete = false;
+  const tell: Tell = (event) => {
+    if (event.kind !== "restored" && event.kind !== "note") problems++;
+    isIncomplete ||= event.kind === "failed";
+    listener(event);
+  };
+
+  using _lock = await env.spool.lock("restore");
+  const sources = await findSources(env, request.from);
+  const digests = await listingDigests(isAll ? sources.usable : []);
+  const reading = { env, sources, tell, mayThaw: request.thaw === true && !request.dryRun };
+  using consulted = await planPaths(reading, paths, request);
+  const { inventory, result: { plan, pointTime } } = consulted;
+  requireInPlan(plan, first);
+  const division = share && JSON.stringify([plan.divide(share.of), share.of, to]);
+  env.monitor.expected = plan.amount(share?.nr ?? JOINT);
+
+  const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
+  const isNewVolume = isAll &&
+    await archive?.home.get("partial") === true;
+  const pardon = archive && new Pardon(archive, inventory.packs, plan.packs);
+  const workshop = archive && await prepare(archive, inventory, plan, pardon!, isAll);
+  const builder = new Builder(env, {
+    plan,
+    packs: inventory.packs,
+    workshop,
+    pardon,
+    paths,
+    to,
+    isNewVolume,
+    tell,
+  });
+  await builder.run(share?.nr ?? JOINT, first);
+  const shares = archive && share && await endShare(archive.home, share, {
+    plan: division!,
+    isWhole: !isIncomplete && leftOut(inventory, builder) === null,
+  });
+  if (shares?.haveEnded) await builder.run(JOINT, first);
+  if (shares?.unfinished) tell({ kind: "note", path: null, message: shares.unfinished });
+  await pardon?.finish(tell);
+  await workshop?.sweep();
+  // Last, or the files of a user who is over the limit would be refused.
+  if (archive !== null && isNewVolume && (shares?.haveEnded ?? true)) {
+    const count = await restoreQuotas(archive, inventory.history, request.at);
+    if (count > 0) tell({ kind: "note", path: null, message: `quotas set again: ${count}` });
+    const pins = "pins are set again: after `adopt`, the agent stages their files";
+    if (await hasPins(archive)) tell({ kind: "note", path: null, message: pins });
+  }
+  const left = leftOut(inventory, builder);
+  if (isNewVolume && left !== null) {
+    // What was left out would be taken for garbage.
+    tell({ kind: "note", path: null, message: left });
+  } else if (
+    archive !== null && isAll && left === null && !isIncomplete && (shares?.areWhole ?? true)
+  ) {
+    await noteRestored(archive.home, digests);
+    if (isNewVolume) await archive.home.set("partial", false);
+  }
+  if (archive !== null && request.all && (shares?.areWhole ?? true)) await forgetShares(archive);
+  await archive?.volume.sync();
+  const needsAdopt = (await foreignSources(env, sources)).length > 0;
+  return {
+    pointTime,
+    ...builder.counts,
+    problems,
+    needsAdopt,
+    ...shares && { awaitsShares: !shares.areWhole },
+  };
+}

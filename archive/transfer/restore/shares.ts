@@ -1,0 +1,71 @@
+/**
+ * `restore --all` on several nodes. Each makes the same plan and does one share of it. The node that
+ * ends last also finishes the joint directories, and alone can know that the volume is whole.
+ *
+ * Invariant: a share is noted in the volume after its work, and before the other notes are read. So a
+ * note never outlives that work in a crash, and at least one node finds all notes.
+ */
+
+import { EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { type Archive, type Home, PREFIX } from "../../stored/state/home.ts";
+import { changeOne, describeOne } from "../../stored/state/inodes.ts";
+import type { Share } from "../history/results.ts";
+
+const MAX_SHARES = 256;
+
+export function checkShare({ nr, of }: Share): void {
+  if (Number.isInteger(nr) && Number.isInteger(of) && 1 <= nr && nr <= of && of <= MAX_SHARES) {
+    return;
+  }
+  throw new FsError(EINVAL, `share ${nr}/${of}: it must be K/N with 1 <= K <= N <= ${MAX_SHARES}`);
+}
+
+export interface Shares {
+  readonly haveEnded: boolean;
+  /** Whether all have ended, and none has left anything out. */
+  readonly areWhole: boolean;
+  /** Why the other shares keep the restore from being finished, or null. */
+  readonly unfinished: string | null;
+}
+
+/** `plan` stands for all that the nodes must agree on. */
+export async function endShare(
+  home: Home,
+  { nr, of }: Share,
+  ended: { readonly plan: string; readonly isWhole: boolean },
+): Promise<Shares> {
+  await home.set(`share.${nr}`, ended);
+  const open: number[] = [], foreign: number[] = [], flawed: number[] = [];
+  for (let i = 1; i <= of; i++) {
+    const noted = await home.get(`share.${i}`);
+    if (noted === null) open.push(i);
+    else if (noted.plan !== ended.plan) foreign.push(i);
+    else if (!noted.isWhole) flawed.push(i);
+  }
+  const haveEnded = open.length + foreign.length === 0;
+  return {
+    haveEnded,
+    areWhole: haveEnded && flawed.length === 0,
+    unfinished: unfinishedText(open, foreign, flawed.filter((i) => i !== nr)),
+  };
+}
+
+/** Once the restore is whole: a later one with the same plan must not take its shares for done. */
+export async function forgetShares({ volume, home }: Archive): Promise<void> {
+  const names = [...(await describeOne(volume, home.stateIno)).xattrs.keys()];
+  const remove = names.filter((name) => name.startsWith(`${PREFIX}share.`));
+  if (remove.length > 0) await changeOne(volume, { ino: home.stateIno, remove });
+}
+
+function unfinishedText(open: number[], foreign: number[], flawed: number[]): string | null {
+  if (foreign.length > 0) {
+    return `share ${foreign.join(", ")} last ran with other options or another state of the ` +
+      "archive: unless it is running again now, finish with `restore --all` without --share";
+  }
+  if (open.length > 0) {
+    return `the last share to end will finish the restore; not ended yet: ${open.join(", ")}`;
+  }
+  if (flawed.length === 0) return null;
+  return `another share has left something out: run share ${flawed.join(", ")} again`;
+}

@@ -1,0 +1,62 @@
+/**
+ * Whether the data device is short of space, or is about to be. Files are then copied without waiting
+ * for them to settle, and without rests once it is short.
+ */
+
+import type { Agent } from "../agent.ts";
+import { releasableBytes } from "./release.ts";
+
+/** What was written is remembered for `settle`, within these bounds. */
+const LEAST_MEMORY_MS = 10_000, MOST_MEMORY_MS = 600_000;
+/** Of the device. A slower filling leaves the watermarks time enough. */
+const LEAST_GROWTH = 0.01;
+/** Counting what can be released reads the queue and commits, and gets a twentieth of the time. */
+const COUNTING_REST = 19;
+
+export class Pressure {
+  /** Releasing did not get below the watermark. */
+  isShort = false;
+  /** Some mount holds its writers back. */
+  hasWriters = false;
+  /** What the watermarks have released in all. Not what was just staged: readers take that again. */
+  freedBytes = 0;
+  /** When the device last filled, or writers were held back. */
+  busyAt = 0;
+  /** The shares of the device that were written since this began, in all. */
+  written = 0;
+  #isFilling = false;
+  #growth = 0;
+  #last: { at: number; taken: number } | null = null;
+  #counted = { at: 0, restMs: 0 };
+
+  get isHigh(): boolean {
+    return this.isUrgent || this.#isFilling;
+  }
+
+  get isUrgent(): boolean {
+    return this.isShort || this.hasWriters;
+  }
+
+  /**
+   * Supposes that as much will be written, before the newest files have settled, as was written lately.
+   * Releasing must be able to make room for that.
+   */
+  async look(agent: Agent): Promise<void> {
+    const { volume, clock, monitor, policy: { settleMs, release } } = agent;
+    const { total, free } = await volume.dataSpace(), at = clock.now(), used = total - free;
+    const taken = used + monitor.done.released.bytes, last = this.#last ?? { at, taken };
+    const memoryMs = Math.min(Math.max(settleMs, LEAST_MEMORY_MS), MOST_MEMORY_MS);
+    const remembered = this.#growth * Math.exp(-Math.abs(at - last.at) / memoryMs);
+    this.#growth = Math.min(Math.max(0, remembered + taken - last.taken), total);
+    this.#last = { at, taken };
+    this.written += Math.max(0, taken - last.taken) / total;
+    if (taken > last.taken || this.hasWriters) this.busyAt = at;
+    const excess = used + this.#growth - release.above * total;
+    const mayOverflow = excess > 0 && this.#growth > LEAST_GROWTH * total && release.above < 1;
+    if (!mayOverflow || this.isUrgent || excess > used) this.#isFilling = mayOverflow;
+    else if (Math.abs(at - this.#counted.at) >= this.#counted.restMs) {
+      this.#isFilling = await releasableBytes(agent, excess) < excess;
+      this.#counted = { at, restMs: COUNTING_REST * Math.abs(clock.now() - at) };
+    }
+  }
+}

@@ -1,0 +1,90 @@
+/**
+ * The gate of releasing. The judge (copies/safety.ts) goes by the records; this also asks the targets.
+ *
+ * Invariant: what a version shares with earlier ones was read back with an earlier version only. It is read
+ * again before this version's first release, from each copy that takes no cartridge and no thaw.
+ */
+
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { DamageError, isColdFailure, survivable } from "../../base/errors.ts";
+import { isAtHand } from "../../base/target.ts";
+import type { Agent } from "../agent.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import type { CopyLocation } from "../../stored/copies/listing.ts";
+import { PackReader } from "../../stored/copies/pack_reader.ts";
+import { safetyOf } from "../../stored/copies/safety.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+import { changeAll } from "../../stored/state/inodes.ts";
+import type { PackRecord } from "../../stored/state/pack_records.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import { ENOSPC } from "../../../format/errno.ts";
+import { readPieceBack } from "../read/piece.ts";
+
+/** The version whose shared pieces were read back. */
+const READ_BACK = `${LOCAL_PREFIX}shared`;
+
+/** Asks each target and looks at each pack once: make one for each batch. */
+export class Proofs {
+  readonly #reached = new Map<string, string | FsError>();
+  readonly #doubts = new Map<string, string | null>();
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly copies: Copies,
+    private readonly dryRun = false,
+  ) {}
+
+  /** Why a file that has a stamp, and whose rule asks for copies, is not to be released; or null. */
+  async doubtOf(file: Subject): Promise<string | null> {
+    const { agent, copies } = this, names = file.verdict!.copies;
+    for (const name of names) {
+      if (!this.#reached.has(name)) this.#reached.set(name, await agent.destinations.reach(name));
+      const reached = this.#reached.get(name);
+      if (reached instanceof FsError) return reached.message;
+    }
+    const { reason } = await safetyOf(copies, file);
+    if (reason !== null) return reason;
+    for (const record of await copies.packsOf(file.stamp!)) {
+      for (const name of names) {
+        const id = `${record!.id} ${name}`;
+        if (!this.#doubts.has(id)) this.#doubts.set(id, await this.#check(name, record!));
+        if (this.#doubts.get(id) !== null) return this.#doubts.get(id)!;
+      }
+    }
+    return this.dryRun ? null : await this.#readShared(file);
+  }
+
+  async #readShared({ info, stamp, verdict }: Subject): Promise<string | null> {
+    const { agent, copies } = this, shared = stamp!.pieces.filter(({ within }) => within);
+    const version = `${stamp!.dataSeq} ${stamp!.dataVersion}`;
+    if (shared.length === 0 || info.xattrs.get(READ_BACK) === version) return null;
+    const onData = (bytes: number) => {
+      agent.signal.throwIfAborted();
+      agent.monitor.readBackBytes += bytes;
+    };
+    for (const piece of shared) {
+      const record = (await copies.records.get(piece.pack))!;
+      const read = (copy: CopyLocation) =>
+        readPieceBack({ ...copy, piece }, agent.hashers, onData).catch((e: unknown) => {
+          // A bucket's lifecycle rule can make any pack cold.
+          if (!isColdFailure(e)) throw e;
+        });
+      for (const name of verdict!.copies.filter((name) => isAtHand(agent.targets.get(name)!))) {
+        const doubt = await this.#check(name, record, read);
+        if (doubt !== null) return doubt;
+      }
+    }
+    await changeAll(agent.volume, [{ ino: info.ino, set: [[READ_BACK, version]] }])
+      .catch(nullFor(ENOSPC));
+    return null;
+  }
+
+  /** A copy that fails it is marked as bad. */
+  #check(name: string, record: PackRecord, check?: (copy: CopyLocation) => Promise<void>) {
+    return new PackReader(this.copies).requireCopy(record, name, check).then(
+      () => null,
+      (e) => e instanceof DamageError ? `its copy on ${name} is bad` : survivable(e).message,
+    );
+  }
+}

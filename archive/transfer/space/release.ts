@@ -1,0 +1,364 @@
+/**
+ * Freeing the space of files that the archive has; what was not read for longest goes first.
+ *
+ * Invariants:
+ * - A release needs a committed stamp of the present version, and every copy that the rule asks for
+ *   now, at least one, verified and still there on a target that is ours. No force changes that.
+ * - Unless it is forced, it also needs a rule that allows it, and to know that no pin covers the file.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import { EAGAIN, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { InodeChange, Position, Range, Volume } from "../../../fs/live/volume.ts";
+import { isOutdated } from "../../base/env.ts";
+import { survivable } from "../../base/errors.ts";
+import { inFlight } from "../../base/in_flight.ts";
+import { type Agent, renewedAgent } from "../agent.ts";
+import { endOf } from "../../stored/pack/sparse_map.ts";
+import { timeText } from "../../base/policy/times.ts";
+import { isDamaged, REPAIR_ADVICE } from "../../stored/state/damage.ts";
+import { changeAll, describeOne, millisecondsOf } from "../../stored/state/inodes.ts";
+import { originNames } from "../../stored/state/origin.ts";
+import { heldEntries, longestOf, type Pin, pinLookup } from "../../stored/state/pins.ts";
+import { FOREVER, HELD, RELEASABLE, START, TO_COPY } from "../../stored/state/queues.ts";
+import { blocksOf, without } from "../read/compare.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { safetyOf } from "../../stored/copies/safety.ts";
+import { Proofs } from "./proofs.ts";
+import {
+  type Outcome,
+  outcome,
+  type Subject,
+  survey,
+  type Tell,
+} from "../../stored/copies/survey.ts";
+import { filesBeingWritten, readSpaceState } from "../../stored/state/space.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+
+/** Files whose beginning stays online are released one by one. */
+const FILES_AT_ONCE = 8;
+/** For so long watermarks spare a staged file, so that its reader gets to read it. */
+export const GRACE_MS = 60_000;
+/** The same while writers wait. */
+const SHORT_GRACE_MS = 3000;
+/** Enough for many readers at once. Whoever needs more gets it while writers wait. */
+const MOST_RESERVE = 64 * 2 ** 30;
+/** The first file that is looked at will mostly do. */
+const SEARCH_BATCH = 64;
+
+/** The beginning that the file's rule keeps online. */
+const headOf = ({ verdict }: Subject): Range =>
+  blocksOf({ offset: 0, bytes: verdict?.keepOnline ?? 0 });
+/** What a release frees. It takes the beginning for online, since asking would cost calls. */
+const spaceOf = (file: Subject): number =>
+  Math.max(0, file.info.onlineBlocks * SM_SIZE - headOf(file).length);
+
+function isForReleasing(file: Subject): boolean {
+  const { verdict } = file;
+  return spaceOf(file) > 0 && (verdict === null || (verdict.release && verdict.copies.length > 0));
+}
+
+/** Where a copied file is to enter the queue; null if it does not belong there, or is there. */
+export function placeForReleasing(file: Subject, now: number): number | null {
+  if (!isForReleasing(file) || RELEASABLE.has(file.info) || HELD.has(file.info)) return null;
+  return Math.min(millisecondsOf(file.info.atime), now);
+}
+
+/** The same at its stamping. A release pass may take the entry that it has now, for lack of a stamp. */
+export const placeAfterCopy = (file: Subject, now: number): number | null =>
+  isForReleasing(file) && RELEASABLE.has(file.info)
+    ? RELEASABLE.timeOf(file.info)
+    : placeForReleasing(file, now);
+
+type Pins = readonly Pin[] | FsError;
+
+const isUnpinned = (pins: Pins): boolean => !(pins instanceof FsError) && pins.length === 0;
+
+async function pinsOfFiles(agent: Agent, files: readonly Subject[]) {
+  const online = files.map(({ info }) => info).filter(({ onlineBlocks }) => onlineBlocks > 0);
+  const pinsOver = await pinLookup(agent, online);
+  return ({ info }: Subject): Pins => info.onlineBlocks > 0 ? pinsOver(info) : [];
+}
+
+/** Why the administrator wants the file online; null if nothing says so. */
+function wishToKeep({ zone }: Agent, file: Subject, pins: Pins): Outcome | null {
+  if (pins instanceof FsError) {
+    if (pins.errno === EAGAIN) return outcome(file, "later", pins.message);
+    return outcome(file, "failed", `its pins cannot be read: ${pins.message}`);
+  }
+  const { info, verdict } = file, pin = longestOf(pins);
+  if (pin !== undefined) {
+    const end = pin.until < FOREVER ? ` until ${timeText(pin.until, zone)}` : "";
+    const wish = pin.isHold ? `request ${pin.id} holds it` : `it is pinned${end}`;
+    return outcome(file, "excluded", `${wish} (see --force)`);
+  }
+  if (verdict?.release !== false || verdict.copies.length === 0 || info.onlineBlocks === 0) {
+    return null;
+  }
+  return outcome(file, "excluded", "its rule has release = false (see --force)");
+}
+
+/** As if its rule kept none of it online. */
+const forced = (file: Subject): Subject => (
+  { ...file, verdict: file.verdict && { ...file.verdict, keepOnline: 0 } }
+);
+
+/** Null when the file may be released. */
+async function obstacleOf(proofs: Proofs, file: Subject): Promise<Outcome | null> {
+  const { verdict, stamp, info } = file;
+  if (info.onlineBlocks === 0) return outcome(file, "already");
+  if (verdict === null) return outcome(file, "later", "its directory is being moved");
+  if (verdict.copies.length === 0) return outcome(file, "excluded", "no rule asks for a copy");
+  if (spaceOf(file) === 0) return outcome(file, "already");
+  if (stamp === null) return outcome(file, "later", "it has no copy yet");
+  if (isDamaged(info)) return outcome(file, "excluded", `it is damaged: ${REPAIR_ADVICE}`);
+  const doubt = await proofs.doubtOf(file);
+  return doubt === null ? null : outcome(file, "later", doubt);
+}
+
+/** Releases those that may be, in order, until `enough` bytes are freed. Returns the bytes. */
+export async function releaseBatch(
+  agent: Agent,
+  files: readonly Subject[],
+  tell: Tell,
+  { enough = Infinity, dryRun = false, force = false } = {},
+): Promise<number> {
+  const proofs = new Proofs(agent, await Copies.of(agent), dryRun), chosen: Subject[] = [];
+  const pinsOf = await pinsOfFiles(agent, files);
+  let bytes = 0;
+  for (const file of force ? files.map(forced) : files) {
+    if (bytes >= enough) break;
+    const wish = force ? null : wishToKeep(agent, file, pinsOf(file));
+    const obstacle = wish ?? await obstacleOf(proofs, file);
+    if (obstacle !== null) tell(obstacle);
+    else bytes += spaceOf(chosen[chosen.length] = file);
+  }
+  const failures = dryRun || chosen.length === 0 ? [] : await release(agent, chosen, pinsOf);
+  chosen.forEach((file, i) => {
+    const failure = failures[i];
+    if (!failure) {
+      agent.monitor.done.released.files++;
+      return tell(outcome(file, "done"));
+    }
+    bytes -= spaceOf(file);
+    if (failure.errno === ESTALE) tell(outcome(file, "later", "it is being changed"));
+    else if (failure.errno !== ENOENT) tell(outcome(file, "failed", failure.message));
+  });
+  agent.monitor.done.released.bytes += bytes;
+  return bytes;
+}
+
+/** A stamp is committed with its file's release at the latest: both are under the file's lock. */
+async function release(
+  { volume }: Agent,
+  files: readonly Subject[],
+  pinsOf: (file: Subject) => Pins,
+): Promise<(FsError | null)[]> {
+  const headed = new Map<Subject, FsError | null>();
+  await inFlight(FILES_AT_ONCE, files.filter((file) => headOf(file).length > 0), async (file) => {
+    const failure = await releaseExcept(volume, file, [headOf(file)]).then(() => null, survivable);
+    headed.set(file, failure);
+  });
+  const changed = await volume.change(files.map((file) => {
+    const { ino, dataVersion } = file.info, remove = RELEASABLE.entriesOf(file.info);
+    if (headed.get(file)) return { ino };
+    // The volume does that by itself only for a file that has no online block left.
+    if (headed.has(file)) return { ino, remove, freeBehindEnd: volume.canFreeBehindEnd };
+    // The keeper would stage a pinned file again at once.
+    const pins = pinsOf(file);
+    const ids = pins instanceof FsError ? [] : pins.flatMap(({ id, isHold }) => isHold ? [] : id);
+    return { ino, release: dataVersion, set: ids.length > 0 ? heldEntries(ids) : [], remove };
+  }));
+  const failures = files.map((file, i) => headed.get(file) ?? changed[i]);
+  await volume.sync();
+  if (!failures.some((e) => e?.errno === ENOSPC)) return failures;
+  // On a full metadata device the release works, and only the entry in the queue stays.
+  const infos = await volume.describe(files.map(({ info }) => info.ino));
+  return infos.map((info, i) =>
+    info instanceof FsError || spaceOf({ ...files[i], info }) > 0 ? failures[i] : null
+  );
+}
+
+/** `kept` is sorted. ESTALE: the file has changed. */
+async function releaseExcept(volume: Volume, { info }: Subject, kept: readonly Range[]) {
+  await using open = await volume.open(info.ino);
+  if (await open.version() !== info.dataVersion) throw new FsError(ESTALE, "it was changed");
+  for (const range of without([blocksOf({ offset: 0, bytes: info.size })], kept)) {
+    await open.release(info.dataVersion, range);
+  }
+}
+
+/** Whether its rule or a pin keeps the watermarks from releasing the file. */
+export async function isKeptOnline(agent: Agent, file: Subject): Promise<boolean> {
+  if (file.verdict?.release === false || file.verdict?.copies.length === 0) return true;
+  return !isUnpinned((await pinsOfFiles(agent, [file]))(file));
+}
+
+/**
+ * Releases a file that is being read, except for `kept`, if the watermarks may release it. Returns
+ * whether that freed anything.
+ */
+export async function releaseAround(agent: Agent, file: Subject, kept: Range): Promise<boolean> {
+  const { volume, monitor } = agent, { info } = file;
+  if (!isForReleasing(file) || await isKeptOnline(agent, file)) return false;
+  if (await obstacleOf(new Proofs(agent, await Copies.of(agent)), file) !== null) return false;
+  const head = headOf(file), offset = Math.max(kept.offset, head.length);
+  const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];
+  await releaseExcept(volume, file, [head, ...rest]);
+  await volume.sync();
+  const freed = info.onlineBlocks - (await describeOne(volume, info.ino)).onlineBlocks;
+  monitor.done.released.bytes += Math.max(0, freed) * SM_SIZE;
+  return freed > 0;
+}
+
+/**
+ * Takes out of the queue what does not belong there, and moves back what was read since it entered.
+ * Returns the others that are older than all that moved, and where the queue goes on behind them.
+ */
+async function tidy(agent: Agent, entries: readonly Position[], began: number) {
+  const surveyed = new Map((await survey(agent, entries)).files.map((f) => [f.info.ino, f]));
+  const copies = await Copies.of(agent), changes: InodeChange[] = [], files = new Set<Subject>();
+  const pinsOf = await pinsOfFiles(agent, [...surveyed.values()]);
+  let horizon = FOREVER, next = entries[0];
+  for (const { seq, ino } of entries) {
+    if (seq >= horizon) break;
+    next = { seq, ino: ino + 1 };
+    const file = surveyed.get(ino);
+    if (file === undefined) continue;
+    const readAt = millisecondsOf(file.info.atime), remove = [RELEASABLE.entry(seq)[0]];
+    // It may have been read for its copy before it was staged, and then its stamp does not queue it.
+    if (originNames([...file.info.xattrs.keys()]).length > 0) continue;
+    const pins = pinsOf(file);
+    if (pins instanceof FsError) continue;
+    if (!isForReleasing(file) || file.stamp === null) changes.push({ ino, remove });
+    // Or each pass would read all pinned files again.
+    else if (pins.some(({ isHold }) => !isHold)) {
+      changes.push({ ino, set: HELD.has(file.info) ? [] : heldEntries([]), remove });
+    } else if (pins.length > 0) {
+      // A hold always ends, so its file stays in the queue, behind all others.
+      const { until } = longestOf(pins)!;
+      if (seq < until) changes.push({ ino, set: [RELEASABLE.entry(until)], remove });
+    } else if (readAt > seq && readAt <= began) {
+      changes.push({ ino, set: [RELEASABLE.entry(readAt)], remove });
+      horizon = Math.min(horizon, readAt);
+    } else if (!await copies.needsPacking(file)) files.add(file);
+    else if (!TO_COPY.has(file.info)) changes.push({ ino, set: [TO_COPY.entry(0)] });
+  }
+  // A full metadata device must not keep readers from getting room.
+  await changeAll(agent.volume, changes).catch(nullFor(ENOSPC));
+  return { files: [...files], next };
+}
+
+/**
+ * Frees `bytes` or what can be, from the queue up to the time `until`. Returns the bytes. Each batch goes
+ * by the rules in force, which may keep more files online or ask for more copies than the caller's.
+ */
+export async function releaseOldest(
+  first: Agent,
+  bytes: number,
+  until: number,
+  isOver = () => false,
+): Promise<number> {
+  const log: Tell = (outcome) => {
+    if (outcome.result === "failed") first.monitor.logFailure("release", outcome);
+  };
+  let freed = 0;
+  for (let from = START; freed < bytes && !isOver();) {
+    const entries = await RELEASABLE.head(first.volume, until, from);
+    if (entries.length === 0) break;
+    const agent = renewedAgent(first);
+    const { files, next } = await tidy(agent, entries, agent.clock.now());
+    const written = await filesBeingWritten(agent);
+    const idle = files.filter(({ info }) => !agent.staging.has(info.ino) && !written.has(info.ino));
+    freed += await releaseBatch(agent, idle, log, { enough: bytes - freed });
+    from = next;
+  }
+  return freed;
+}
+
+/** What `releaseOldest` could free, counted until it is `enough`. No target is asked. */
+export async function releasableBytes(agent: Agent, enough: number): Promise<number> {
+  let bytes = 0;
+  for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
+    const copies = await Copies.of(agent);
+    const { files } = await survey(agent, entries), pinsOf = await pinsOfFiles(agent, files);
+    for (const file of files) {
+      const { info, verdict, stamp } = file;
+      if (!isForReleasing(file) || !verdict || !stamp || agent.staging.has(info.ino)) continue;
+      if (isDamaged(info) || !isUnpinned(pinsOf(file))) continue;
+      if (!verdict.copies.every((name) => agent.destinations.wasReached(name))) continue;
+      if ((await safetyOf(copies, file)).level !== "safe") continue;
+      if ((bytes += spaceOf(file)) >= enough) return bytes;
+    }
+  }
+  return bytes;
+}
+
+/**
+ * What these files free, now or once they are copied and their targets answer, counted until it is more
+ * than `enough`. One that has changed after `seq` does not count: it is still being written.
+ */
+export async function freeableBytes(
+  agent: Agent,
+  walks: readonly (AsyncIterable<Position[]> | { ino: number }[][])[],
+  { enough, seq }: { enough: number; seq: number },
+): Promise<number> {
+  let bytes = 0;
+  const written = await filesBeingWritten(agent);
+  const mayGo = (file: Subject) =>
+    isForReleasing(file) && file.info.dataSeq <= seq && !written.has(file.info.ino) &&
+    !isDamaged(file.info);
+  for (const walk of walks) {
+    for await (const entries of walk) {
+      for (const batch of batchesOf(entries, SEARCH_BATCH)) {
+        const files = (await survey(agent, batch)).files.filter(mayGo);
+        const pinsOf = await pinsOfFiles(agent, files);
+        for (const file of files) {
+          const pins = pinsOf(file), mayBeUnpinned = pins instanceof FsError || pins.length === 0;
+          if (mayBeUnpinned && (bytes += spaceOf(file)) > enough) return bytes;
+        }
+      }
+    }
+  }
+  return bytes;
+}
+
+/** The bytes that writers leave free: a third of what lies above the watermark. */
+export const stagingReserve = (above: number, total: number): number =>
+  Math.floor(Math.min((1 - above) / 3 * total, MOST_RESERVE));
+
+/** The bytes that staging leaves free: half of what lies above the watermark. */
+export const writersRoom = (above: number, total: number): number => (1 - above) / 2 * total;
+
+/** Staging may have its reserve, and as much again as it leaves `free`. */
+async function hasStagedTooMuch(agent: Agent, free: number): Promise<boolean> {
+  const most = free + ((await readSpaceState(agent)).forecast?.reserve ?? 0);
+  return await releasableBytes(agent, most + 1) > most;
+}
+
+/** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
+export async function releasePass(
+  agent: Agent,
+  pressure = { hasWriters: false, freedBytes: 0 },
+): Promise<boolean> {
+  const { above, downTo } = agent.policy.release, { total, free } = await agent.volume.dataSpace();
+  let used = total - free;
+  if (used <= above * total) return false;
+  // The watermarks may have changed, and the next pass goes by the new ones.
+  const isOver = () => isOutdated(agent);
+  const freed = await releaseOldest(agent, used - downTo * total, agent.clock.now(), isOver);
+  used -= freed;
+  pressure.freedBytes += freed;
+  // What was just staged stands in the future. It goes only once writers have less than staging left
+  // them (room.ts), or it would be fetched again at once.
+  const left = total - used;
+  if (pressure.hasWriters) {
+    const until = agent.clock.now() + GRACE_MS - SHORT_GRACE_MS;
+    used -= await releaseOldest(agent, used - above * total, until, isOver);
+  } else if (left < writersRoom(above, total) && await hasStagedTooMuch(agent, left)) {
+    used -= await releaseOldest(agent, used - above * total, FOREVER, isOver);
+  }
+  return used > above * total;
+}

@@ -1,0 +1,129 @@
+/**
+ * The keeper's work for pins: it queues the offline files that a pin covers for staging, and gives the
+ * files that no pin covers any more back to the queue for releasing. While there are pins it follows
+ * the meta_seq index, so the cost follows the changes and not the size of the pinned trees.
+ *
+ * An inode that a pin covers enters the queue `HELD`, with a note of what was done for it:
+ * - A directory's has its parent and its pins when all below it was looked at. Where those differ now,
+ *   it was pinned, unpinned or moved, and is walked.
+ * - A file's has the pins for which staging was asked, or waived by a forced release. So a file that
+ *   cannot be staged is not tried for ever. A file in `HELD` need not be in the queue for releasing.
+ *
+ * Invariant: no release relies on any of this. It reads the pins itself.
+ */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
+import { clockJump } from "../../stored/state/clock.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll, isDirectory, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
+import {
+  Coverage,
+  hasPins,
+  HELD_NAMES,
+  heldEntries,
+  heldFor,
+  type Pin,
+  pinsOn,
+  unpinning,
+} from "../../stored/state/pins.ts";
+import { HELD, PINS, type Queue, RELEASABLE } from "../../stored/state/queues.ts";
+import { surveyTrees } from "../../stored/copies/survey.ts";
+import { queueing, queueNames } from "./queue.ts";
+import { changesFrom, inodesIn } from "../../stored/state/changes.ts";
+
+const CURSOR = "pins.cursor";
+
+function directoryChange(info: InodeInfo, pins: readonly Pin[]): InodeChange | null {
+  const { ino, links } = info;
+  if (pins.length === 0) return HELD.has(info) ? { ino, remove: HELD_NAMES } : null;
+  const words = [`${links.at(0)?.parent ?? 0}`, ...pins.map(({ id }) => id)];
+  return heldFor(info) === words.join(" ") ? null : { ino, set: heldEntries(words) };
+}
+
+/** `isOrdered`: a pin is new. Otherwise the file has come under it, which any user can bring about. */
+function fileChange(info: InodeInfo, pins: readonly Pin[], isOrdered: boolean, now: number) {
+  const { ino } = info, asked = heldFor(info), ids = pins.map(({ id }) => id);
+  if (pins.length === 0) {
+    if (asked === undefined) return null;
+    const isQueued = info.onlineBlocks === 0 || RELEASABLE.has(info);
+    return {
+      ino,
+      set: isQueued ? [] : [RELEASABLE.entry(Math.min(millisecondsOf(info.atime), now))],
+      remove: [...asked === "" ? [] : queueNames(info), ...HELD_NAMES],
+    };
+  }
+  if (info.offlineBlocks === 0) return asked ? { ino, set: heldEntries([]) } : null;
+  if (ids.every((id) => asked?.split(" ").includes(id))) return null;
+  return { ino, set: [...queueing(info, !isOrdered), ...heldEntries(ids)] };
+}
+
+/** An inode whose pins are not known is left alone: a move brings it back here, and damage has an alert. */
+function changesOf({ clock }: Archive, coverage: Coverage, infos: readonly InodeInfo[]) {
+  const dirs = new Map(coverage.directories.map((dir) => [dir.ino, dir]));
+  const isNew = ({ ino, id }: Pin) =>
+    !dirs.has(ino) || !heldFor(dirs.get(ino)!)?.split(" ").includes(id);
+  return infos.flatMap((info): InodeChange | [] => {
+    const pins = coverage.pinsOver(info);
+    if (pins instanceof FsError) return [];
+    if (!isFile(info)) return directoryChange(info, pins) ?? [];
+    return fileChange(info, pins, pins.some(isNew), clock.now()) ?? [];
+  });
+}
+
+async function walk(archive: Archive, roots: ReadonlySet<number>): Promise<void> {
+  for await (const { files, dirs } of surveyTrees(archive, [...roots])) {
+    const infos = [...files.map(({ info }) => info), ...dirs.filter(({ ino }) => !roots.has(ino))];
+    await changeAll(archive.volume, changesOf(archive, await Coverage.of(archive, infos), infos));
+  }
+}
+
+async function look(archive: Archive, infos: readonly InodeInfo[]): Promise<void> {
+  const { volume } = archive, coverage = await Coverage.of(archive, infos);
+  await changeAll(volume, changesOf(archive, coverage, infos.filter(isFile)));
+  // Also the directories above, since no walk of an index lists one that keeps changing.
+  const dirs = new Map(
+    [...infos.filter(isDirectory), ...coverage.directories].map((d) => [d.ino, d]),
+  );
+  const changes = changesOf(archive, coverage, [...dirs.values()]);
+  const outdated = new Set(changes.map(({ ino }) => ino));
+  const ofTops = changes.filter(({ ino }) => !coverage.isBelow(dirs.get(ino)!, outdated));
+  await walk(archive, new Set(ofTops.map(({ ino }) => ino)));
+  // Last, so that a walk that is interrupted is repeated.
+  await changeAll(volume, ofTops);
+}
+
+async function lookAtAll(archive: Archive, queue: Queue): Promise<void> {
+  for await (const infos of inodesIn(archive, queue)) await look(archive, infos);
+}
+
+async function removeEnded(archive: Archive): Promise<void> {
+  const { volume, clock } = archive, now = clock.now();
+  for await (const infos of inodesIn(archive, PINS, now)) {
+    if (await clockJump(archive, now) !== null) return;
+    const ended = infos.filter((info) => pinsOn(info).every(({ until }) => until <= now));
+    await changeAll(volume, ended.map(unpinning));
+    await volume.sync();
+  }
+}
+
+/** Takes in what is committed. */
+export async function followPins(archive: Archive): Promise<void> {
+  const { volume, home } = archive, cursor = await home.get(CURSOR);
+  await removeEnded(archive);
+  if (!await hasPins(archive)) {
+    await lookAtAll(archive, HELD);
+    if (cursor !== null) await home.set(CURSOR, null);
+    return;
+  }
+  const last = await volume.committedSeq();
+  if (cursor === null) {
+    await lookAtAll(archive, HELD);
+    await lookAtAll(archive, PINS);
+    return await home.set(CURSOR, { seq: last + 1, ino: 0 });
+  }
+  for await (const { infos, next } of changesFrom(archive, cursor, last)) {
+    await look(archive, infos);
+    await home.set(CURSOR, next);
+  }
+}

@@ -1,0 +1,45 @@
+/** How far the staging for a waiting program is, and where its data comes from. */
+
+import type { WallClock } from "../../base/env.ts";
+import { tapesOf } from "../../base/media.ts";
+import type { Target } from "../../base/target.ts";
+import type { Via } from "../read/fetch.ts";
+
+export class Progress {
+  fetched = 0;
+  /** The copy that it came to last. For tape, it then waits until it is read. */
+  #source: { readonly target: Target; readonly key: string; isRead: boolean } | null = null;
+  #readingSince: number | null = null;
+
+  /** `bytes`: the most that it fetches. */
+  constructor(private readonly clock: WallClock, private readonly bytes: number) {}
+
+  watching(via: Via): Via {
+    return (target, key, span, read) => {
+      const source = this.#source = { target, key, isRead: false as boolean };
+      return via(target, key, span, () => {
+        source.isRead = true;
+        this.#readingSince ??= this.clock.now();
+        return read();
+      });
+    };
+  }
+
+  /** Null before it has come to a copy. */
+  get source(): { target: string; cartridge: string | null; isRead: boolean } | null {
+    if (this.#source === null) return null;
+    const { target, key, isRead } = this.#source;
+    return {
+      target: target.name,
+      cartridge: tapesOf(target)?.placeOf(key)?.barcode ?? null,
+      isRead,
+    };
+  }
+
+  /** At its rate so far. Null before any data has come. */
+  get msLeft(): number | null {
+    if (this.#readingSince === null || this.fetched === 0) return null;
+    const ms = this.clock.now() - this.#readingSince;
+    return Math.max(0, Math.round(ms * (this.bytes - this.fetched) / this.fetched));
+  }
+}

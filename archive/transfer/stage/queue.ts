@@ -1,0 +1,113 @@
+/**
+ * Stages the files of the queue `TO_STAGE`, which the archive wants for itself: for pins, for the
+ * gateway's flag, and for agents that cannot reach a tape or are of an older version.
+ *
+ * Invariant: a file leaves the queue only when it is online or has failed.
+ */
+
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
+import { type Agent, renewedAgent } from "../agent.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import { type Subject, survey } from "../../stored/copies/survey.ts";
+import { describePresent } from "../../stored/state/inodes.ts";
+import { TO_STAGE } from "../../stored/state/queues.ts";
+import { answerToGateway, isAskedByGateway, STAGE_FAILED } from "../../stored/state/sam_flags.ts";
+import type { Listed } from "./plan.ts";
+import type { Stager } from "./stager.ts";
+import { MAX_PAUSE_MS } from "./waits.ts";
+
+/** Of files that are under way. It bounds memory; more of them load a cartridge again. */
+const MOST_TAKEN = 500_000;
+/** On a queued file whose owner is yet to be charged for it. */
+const UNPAID = `${LOCAL_PREFIX}unpaid`;
+
+/** `ownerPays`: a user has brought this about, and not the administrator. */
+export const queueing = (info: InodeInfo, ownerPays: boolean): NonNullable<InodeChange["set"]> =>
+  TO_STAGE.has(info) ? [] : [...ownerPays ? [[UNPAID, ""] as const] : [], TO_STAGE.entry(0)];
+
+/** The names to remove from a file that leaves the queue. */
+export const queueNames = (info: InodeInfo): string[] => [
+  ...info.xattrs.has(UNPAID) ? [UNPAID] : [],
+  ...TO_STAGE.entriesOf(info),
+];
+
+export class StageQueue implements AsyncDisposable {
+  readonly #taken = new Set<number>();
+  readonly #runs = new Set<Promise<void>>();
+  readonly #thrown: unknown[] = [];
+
+  constructor(private readonly first: Agent, private readonly stager: Stager) {}
+
+  /** Begins with the files that are due. It does not wait for them, so that later ones join in. */
+  async take(): Promise<void> {
+    this.#throwFailure();
+    const listed = Promise.withResolvers<void>(), inos: number[] = [];
+    const stage = (_: number, file: Subject | FsError, agent: Agent, copies: Copies) =>
+      file instanceof FsError ? Promise.resolve() : this.#stage(file, agent, copies);
+    const run: Promise<void> = this.stager.plan
+      .run({ user: null, signal: this.first.signal, stage }, this.#due(inos, listed.resolve))
+      .catch((e: unknown) => void this.#thrown.push(e))
+      .finally(() => {
+        for (const ino of inos) this.#taken.delete(ino);
+        this.#runs.delete(run);
+      });
+    this.#runs.add(run);
+    await Promise.race([run, listed.promise]);
+    this.#throwFailure();
+  }
+
+  /** The same, and waits for them. */
+  async serve(): Promise<void> {
+    await this.take().finally(() => Promise.all(this.#runs));
+    this.#throwFailure();
+  }
+
+  #throwFailure(): void {
+    if (this.#thrown.length > 0) throw this.#thrown.splice(0)[0];
+  }
+
+  async *#due(inos: number[], onEnd: () => void): AsyncIterable<Listed[]> {
+    const agent = renewedAgent(this.first), taken = this.#taken;
+    for await (const entries of TO_STAGE.due(agent.volume, agent.clock.now(), MAX_PAUSE_MS)) {
+      if (taken.size >= MOST_TAKEN) break;
+      const due = entries.filter(({ ino }) => !taken.has(ino));
+      for (const { ino } of due) taken.add(inos[inos.length] = ino);
+      if (due.length > 0) yield (await survey(agent, due)).files.map((file) => ({ file, nr: 0 }));
+    }
+    onEnd();
+  }
+
+  async #stage(file: Subject, agent: Agent, copies: Copies): Promise<void> {
+    const { info } = file, { ino, uid } = info;
+    if (!TO_STAGE.has(info)) return;
+    const change = async (one: InodeChange) => {
+      const failure = await agent.change(one);
+      if (failure && failure.errno !== ENOENT) throw failure;
+    };
+    const payer = info.xattrs.has(UNPAID)
+      ? { uid, notePaid: () => change({ ino, remove: [UNPAID] }) }
+      : undefined;
+    const { signal } = this.first;
+    const outcome = await this.stager.stage(agent, file, copies, { user: null, signal, payer });
+    if (outcome.result === "later") {
+      const entry = TO_STAGE.entry(agent.clock.now() + MAX_PAUSE_MS);
+      const remove = TO_STAGE.entriesOf(info).filter((name) => name !== entry[0]);
+      return await change({ ino, set: [entry], remove });
+    }
+    const hasFailed = outcome.result === "failed" || outcome.result === "excluded";
+    if (hasFailed) agent.monitor.logFailure("stage", outcome);
+    // Read anew: the gateway may have set its flag, or other bits, meanwhile.
+    const [now] = agent.policy.samFlags ? await describePresent(agent.volume, [ino]) : [];
+    const set = now && isAskedByGateway(now)
+      ? [answerToGateway(now, hasFailed ? STAGE_FAILED : 0n)]
+      : [];
+    await change({ ino, set, remove: queueNames(info) });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all(this.#runs);
+  }
+}

@@ -1,0 +1,421 @@
+/**
+ * Brings offline data of one file back.
+ *
+ * Invariant: no byte is staged before its checksum was checked, since readers get it at once. A chunk or
+ * a small piece waits for that in memory. A large piece without a table waits in a scratch file whose
+ * blocks are then moved, or in the spool where a quota or a full metadata device allows no such file.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import { EDQUOT, EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../../format/errno.ts";
+import { errnoOf, FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type {
+  FileVersion,
+  InodeChange,
+  InodeInfo,
+  Range,
+  ScratchFile,
+  VolumeFile,
+} from "../../../fs/live/volume.ts";
+import { DamageError, SpoolError, survivable } from "../../base/errors.ts";
+import type { Agent } from "../agent.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { clipped, endOf, within } from "../../stored/pack/sparse_map.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { isDamaged, unmarkingDamaged } from "../../stored/state/damage.ts";
+import { changeAll, describeOne } from "../../stored/state/inodes.ts";
+import { type Origin, originOf } from "../../stored/state/origin.ts";
+import { DAMAGED, RELEASABLE } from "../../stored/state/queues.ts";
+import { type Stamp, stampForStaging } from "../../stored/state/stamp.ts";
+import { readChunks } from "../read/chunk_reader.ts";
+import { blocksOf, without } from "../read/compare.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import type { Fetcher, Via } from "../read/fetch.ts";
+import { fetcherOf } from "../read/recorded.ts";
+import { makeRoomAgain, type Room, roomFor } from "../space/room.ts";
+import { copyFirst, stageImported } from "./stage_imported.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+import { inTapeOrder, rotated } from "../read/tape_order.ts";
+import { thawFile } from "../read/thaw.ts";
+import { GRACE_MS } from "../space/release.ts";
+import type { Fetched } from "../read/piece.ts";
+
+export const IN_MEMORY_BYTES = 4 << 20;
+const ONE_CALL_BYTES = 256 << 10;
+const TRIES = 4;
+const ZEROS = new Uint8Array(1 << 20);
+
+export const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
+
+/** What staging takes of the data device. A restored file's holes are offline too, and take nothing. */
+export function bytesLacking(info: InodeInfo, stamp = stampForStaging(info)): number {
+  if (stamp === null && originOf(info) !== null) return info.offlineBlocks * SM_SIZE;
+  const data = stamp?.pieces.reduce((sum, { length }) => sum + roundUp(length), 0) ?? 0;
+  return Math.max(0, Math.min(info.offlineBlocks * SM_SIZE, data - info.onlineBlocks * SM_SIZE));
+}
+
+export function requireStamp(info: InodeInfo): Stamp {
+  const stamp = stampForStaging(info);
+  if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
+  return stamp;
+}
+
+export const pieceAt = ({ pieces }: Stamp, byte: number): Piece =>
+  pieces.findLast((piece) => piece.offset <= byte)!;
+
+/** The size of the chunks in which a piece is staged; null if it is staged whole. */
+export const chunkBytesOf = ({ table }: Piece): number | null =>
+  table !== undefined && table.chunkBytes <= IN_MEMORY_BYTES ? table.chunkBytes : null;
+
+export interface StageOptions {
+  /** The byte that somebody waits for. Staging begins there. */
+  readonly wanted?: number;
+  readonly via?: Via;
+  /** Called as bytes arrive. It ends the staging by throwing. */
+  readonly onData?: Count;
+  /** Only the chunks that it touches, and all of each piece without a table that it touches. */
+  readonly range?: Range;
+  /** Of a caller that has made the room, after `copyFirst`. */
+  readonly room?: Room;
+}
+
+type Count = (bytes: number) => void;
+
+/** DamageError: no good copy. NoRoomError: it does not fit, and nothing was fetched. */
+export async function stageFile(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  options: StageOptions = {},
+): Promise<void> {
+  const { info } = file, { ino } = info, now = () => describeOne(agent.volume, ino);
+  const origin = originOf(info), stamp = origin === null ? requireStamp(info) : undefined;
+  // From tape each piece is a call of its own, and `info` is older than the earlier ones.
+  const hasParts = stamp && (stamp.pieces.length > 1 || stamp.pieces[0].table !== undefined);
+  const current = hasParts ? await now() : info;
+  const bytesNow = async () => bytesLacking(await now(), stamp);
+  if (!options.room) await copyFirst(agent, info);
+  using own = options.room
+    ? null
+    : await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow);
+  const room = options.room ?? own!, job = new Job(agent, file, current, copies, room, options);
+  try {
+    await (origin === null ? job.fromPacks(stamp!) : job.fromSource(origin));
+  } catch (e) {
+    if (origin === null) throw e;
+    survivable(e);
+    // It may have got its copy meanwhile, and its source may then be removed.
+    const copied = await now();
+    if (stampForStaging(copied) === null) throw e;
+    return await stageFile(agent, { ...file, info: copied }, copies, { ...options, room });
+  }
+  const isWhole = origin === null && options.range === undefined;
+  if (isWhole || (await now()).offlineBlocks === 0) agent.monitor.done.staged.files++;
+}
+
+/** The staging of one file, or of a part of it. */
+class Job {
+  readonly #fetcher: Fetcher;
+  /** The file's entries in the queue for releasing, and whether anything was staged since they were made. */
+  #entries: readonly string[];
+  #hasStaged = false;
+
+  /** `current`: the same file, with the marks and entries that it has now. */
+  constructor(
+    private readonly agent: Agent,
+    private readonly file: Subject,
+    private readonly current: InodeInfo,
+    private readonly copies: Copies,
+    private readonly room: Room,
+    private readonly options: StageOptions,
+  ) {
+    this.#fetcher = fetcherOf(copies, file, options.via);
+    this.#entries = RELEASABLE.entriesOf(current);
+  }
+
+  readonly #count: Count = (bytes) => {
+    this.agent.signal.throwIfAborted();
+    this.options.onData?.(bytes);
+    this.agent.monitor.done.staged.bytes += bytes;
+  };
+
+  readonly #onStaged: Count = (bytes) => {
+    this.room.bytes = Math.max(0, this.room.bytes - roundUp(bytes));
+    this.#hasStaged = true;
+  };
+
+  /** Puts the file into the queue for releasing. Should that fail, requeue.ts does it. */
+  #enqueue(also?: Pick<InodeChange, "stage">): Promise<FsError | null> {
+    const { agent, file: { info: { ino } } } = this;
+    const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
+    const remove = this.#entries.filter((name) => name !== entry[0]);
+    if (!also) [this.#entries, this.#hasStaged] = [[entry[0]], false];
+    return agent.change({ ino, set: [entry], remove, ...also });
+  }
+
+  async fromSource(origin: Origin): Promise<void> {
+    const { agent, file: { info }, options } = this;
+    const { wanted = 0, range = { offset: 0, length: info.size } } = options;
+    await using open = await agent.volume.open(info.ino);
+    const staging = new Staging(agent, open, info, this.#fetcher);
+    let isInQueue = false;
+    const put = async ({ offset, length }: Range, data: Uint8Array) => {
+      const chunk = { piece: { offset, bytes: length, length }, ranges: [{ offset: 0, length }] };
+      await withRoom(agent, () => length, () => staging.putChecked(chunk, data));
+      this.#onStaged(length);
+      if (!isInQueue) await this.#enqueue();
+      isInQueue = true;
+    };
+    const clear = (hole: Range) => staging.clear(hole);
+    await stageImported(agent, origin, { open, range, wanted, onData: this.#count, clear, put });
+  }
+
+  async fromPacks(stamp: Stamp): Promise<void> {
+    const { agent, current, file, file: { info }, options: { wanted = 0, range } } = this;
+    const { pieces } = stamp, end = roundUp(stamp.size);
+    // The damage went with the data that was released, and its mark would count again from now on.
+    if (DAMAGED.has(current) && !isDamaged(current)) {
+      await changeAll(agent.volume, [unmarkingDamaged(current)]).catch(nullFor(ENOSPC));
+    }
+    if (!range && await this.#inOneCall(pieces[0])) return;
+    const inOrder = range
+      ? pieces.filter((piece) => clipped([blocksOf(piece)], range).length > 0)
+      : await inTapeOrder(
+        this.copies,
+        file,
+        rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted))),
+      );
+    await using open = await agent.volume.open(info.ino);
+    const staging = new Staging(agent, open, info, this.#fetcher, this.#count);
+    const demand = { range: range ?? { offset: 0, length: end }, wanted, onStaged: this.#onStaged };
+    for (const piece of inOrder) {
+      const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
+      if (clipped(offline, demand.range).length === 0) continue;
+      // Should this process die, what it has staged would be out of reach until the next restore point.
+      if (this.#entries.length === 0) await this.#enqueue();
+      try {
+        const bytes = () => Math.min(piece.length, this.room.bytes);
+        await withRoom(agent, bytes, () => staging.stage(piece, demand));
+      } finally {
+        // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
+        if (this.#hasStaged) await this.#enqueue();
+      }
+    }
+    if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
+  }
+
+  /** Of a small file without holes. False leaves it to the caller, who knows what failures mean. */
+  async #inOneCall(piece: Piece): Promise<boolean> {
+    const { size, dataVersion, onlineBlocks } = this.file.info;
+    if (size > ONE_CALL_BYTES || piece.length !== size || onlineBlocks > 0 || piece.table) {
+      return false;
+    }
+    const data = new Uint8Array(size), keep = (part: Uint8Array, at: number) => data.set(part, at);
+    await this.#fetcher.fetch(piece, (fetched) => receive(fetched.data, this.#count, keep));
+    if (await this.#enqueue({ stage: { dataVersion, data } }) !== null) return false;
+    this.room.bytes = 0;
+    return true;
+  }
+}
+
+type Keep = (part: Uint8Array, at: number) => unknown;
+
+async function receive(data: Fetched["data"], count: Count, keep: Keep): Promise<void> {
+  let at = 0;
+  for await (const part of data) {
+    count(part.length);
+    await keep(part, at);
+    at += part.length;
+  }
+}
+
+/** Also tries again after EINVAL: another process has staged some of the blocks. */
+async function withRoom(agent: Agent, bytes: () => number, stage: () => Promise<void>) {
+  for (let tries = 1;; tries++) {
+    try {
+      return await stage();
+    } catch (e) {
+      const mayPass = [ENOSPC, EINVAL].includes(errnoOf(e)) && !(e instanceof SpoolError);
+      if (tries === TRIES || !mayPass) throw e;
+      if (errnoOf(e) === ENOSPC) await makeRoomAgain(agent, bytes());
+    }
+  }
+}
+
+/** Gives a restored file its holes, which cannot be punched once it is under retention. */
+export async function punchHoles(archive: Archive, ino: number, stamp: Stamp): Promise<void> {
+  const copies = await Copies.of(archive), info = await describeOne(archive.volume, ino);
+  const fetcher = fetcherOf(copies, { info });
+  await using open = await archive.volume.open(ino);
+  const staging = new Staging(archive, open, { ino, ...stamp }, fetcher);
+  for (const piece of stamp.pieces.filter(({ map }) => map !== undefined)) {
+    const ranges = await fetcher.rangesOf(piece).catch((e) => thawFile(copies, info, e));
+    await staging.clearHoles(piece, ranges);
+  }
+}
+
+/** Stages `range` of the file from the byte `from` of a piece's checked data. */
+type Put = (range: Range, from: number) => Promise<void>;
+
+/** The part of a file that checked data belongs to, and where that part has no holes. */
+type Span = Pick<Piece, "offset" | "bytes" | "length">;
+type MappedSpan = { readonly piece: Span; readonly ranges: readonly Range[] };
+
+/** What is asked of a piece. */
+interface Demand {
+  /** Of the file. A piece without a table is staged whole all the same. */
+  readonly range: Range;
+  readonly wanted: number;
+  readonly onStaged: Count;
+}
+
+class Staging {
+  constructor(
+    private readonly archive: Archive,
+    private readonly open: VolumeFile,
+    private readonly file: FileVersion,
+    private readonly fetcher: Fetcher,
+    private readonly count: Count = () => {},
+  ) {}
+
+  async stage(piece: Piece, demand: Demand): Promise<void> {
+    if (chunkBytesOf(piece) !== null && await this.#stageChunks(piece, demand)) return;
+    await this.#stageWhole(piece);
+    demand.onStaged(piece.length);
+  }
+
+  /** Returns false if no copy has the piece's table. Its data may be whole all the same. */
+  #stageChunks(piece: Piece, { range, wanted, onStaged }: Demand): Promise<boolean> {
+    return readChunks(this.fetcher, this.archive.hashers, piece, {
+      choose: async (chunks, ranges, canJump) => {
+        const needed = within(await this.clearHoles(piece, ranges), range);
+        const chosen = chunks.filter((chunk) => clipped(needed, blocksOf(chunk.piece)).length > 0);
+        const first = chosen.findIndex((chunk) => endOf(blocksOf(chunk.piece)) > wanted);
+        return rotated(chosen, canJump ? Math.max(0, first) : 0);
+      },
+      onData: this.count,
+      take: async (chunk, data) => {
+        await this.putChecked(chunk, data);
+        onStaged(chunk.piece.length);
+      },
+    });
+  }
+
+  /** `data` is filled with zeros to whole blocks. */
+  async putChecked({ piece, ranges }: MappedSpan, data: Uint8Array): Promise<void> {
+    const { dataVersion } = this.file;
+    try {
+      const put: Put = ({ offset, length }, from) =>
+        this.open.stage(dataVersion, offset, data.subarray(from, from + length));
+      await this.#place(piece, ranges, put);
+    } catch (e) {
+      if (errnoOf(e) !== ETXTBSY) throw e;
+      await using scratch = await this.#scratchFile();
+      await scratch.write(data.subarray(0, piece.length), 0);
+      await this.#moveIn(piece, ranges, scratch);
+    }
+  }
+
+  #stageWhole(piece: Piece): Promise<void> {
+    return this.fetcher.fetch(piece, async ({ ranges, data }) => {
+      if (piece.length <= IN_MEMORY_BYTES) {
+        const all = new Uint8Array(roundUp(piece.length));
+        await receive(data, this.count, (chunk, at) => all.set(chunk, at));
+        await this.clearHoles(piece, ranges);
+        return await this.putChecked({ piece, ranges }, all);
+      }
+      await using scratch = await this.#scratchFile().catch(nullFor(EDQUOT, ENOSPC));
+      if (scratch === null) return await this.#throughSpool(piece, { ranges, data });
+      await receive(data, this.count, (chunk, at) => scratch.write(chunk, at));
+      await this.clearHoles(piece, ranges);
+      await this.#moveIn(piece, ranges, scratch);
+    });
+  }
+
+  /** One that takes data, which a quota can forbid too. */
+  async #scratchFile(): Promise<ScratchFile> {
+    await using stack = new AsyncDisposableStack();
+    const scratch = stack.use(await this.archive.volume.scratchFile(this.archive.home.ino));
+    await scratch.write(ZEROS.subarray(0, 1), 0);
+    stack.move();
+    return scratch;
+  }
+
+  async #throughSpool(piece: Piece, { ranges, data }: Fetched): Promise<void> {
+    const { spool } = this.archive, { dataVersion } = this.file;
+    if (spool.freeBytes() < piece.length) {
+      throw new SpoolError(ENOSPC, "neither the volume nor the spool has room to check its data");
+    }
+    using held = spool.create();
+    await receive(data, this.count, (chunk, at) => held.write(chunk, at));
+    await this.clearHoles(piece, ranges);
+    const buffer = new Uint8Array(ZEROS.length);
+    await this.#place(piece, ranges, async ({ offset, length }, from) => {
+      for (let done = 0; done < length; done += buffer.length) {
+        // A file that has grown needs its old last block filled.
+        const chunk = buffer.subarray(0, length - done).fill(0);
+        await held.read(chunk.subarray(0, piece.length - from - done), from + done);
+        await this.open.stage(dataVersion, offset + done, chunk);
+      }
+    });
+  }
+
+  /** `scratch` has the piece's checked data. */
+  async #moveIn(piece: Span, ranges: readonly Range[], scratch: ScratchFile): Promise<void> {
+    const { dataVersion, size } = this.file;
+    // A file that has grown needs its old last block filled.
+    const filler = Math.min(
+      roundUp(piece.length) - piece.length,
+      size - piece.offset - piece.bytes,
+    );
+    if (filler > 0) await scratch.write(ZEROS.subarray(0, filler), piece.length);
+    const put: Put = (range, from) => this.open.stageFrom(dataVersion, range, scratch, from);
+    await this.#place(piece, ranges, put);
+  }
+
+  async #place(piece: Span, ranges: readonly Range[], put: Put): Promise<void> {
+    let from = 0;
+    for (const { offset, length } of ranges) {
+      const blocks = { offset: piece.offset + offset, length: roundUp(length) };
+      for (const offline of await this.open.offlineRanges(blocks)) {
+        await put(this.#withinFile(offline), from + offline.offset - blocks.offset);
+      }
+      from += length;
+    }
+  }
+
+  /**
+   * Returns the piece's offline data. It comes before any data is staged: staging reserves space ahead,
+   * and blocks with space cannot be punched.
+   */
+  async clearHoles(piece: Piece, ranges: readonly Range[]): Promise<Range[]> {
+    if (ranges.some(({ offset }) => offset % SM_SIZE !== 0)) {
+      throw new DamageError("a hole ends within a block");
+    }
+    const data = ranges.map((r) => blocksOf({ offset: piece.offset + r.offset, bytes: r.length }));
+    const offline = await this.open.offlineRanges(blocksOf(piece)), holes = without(offline, data);
+    for (const hole of holes) await this.clear(hole);
+    return without(offline, holes);
+  }
+
+  /** Makes the offline blocks of a range read as zeros: by a hole where the volume allows one. */
+  async clear(range: Range): Promise<void> {
+    const { open, file: { dataVersion } } = this;
+    for (const offline of await open.offlineRanges(range)) {
+      try {
+        await open.punch(dataVersion, offline);
+      } catch (e) {
+        if (!(e instanceof FsError) || ![EPERM, EINVAL].includes(e.errno)) throw e;
+        const end = endOf(this.#withinFile(offline));
+        for (let at = offline.offset; at < end; at += ZEROS.length) {
+          await open.stage(dataVersion, at, ZEROS.subarray(0, end - at));
+        }
+      }
+    }
+  }
+
+  #withinFile({ offset, length }: Range): Range {
+    return { offset, length: Math.min(length, this.file.size - offset) };
+  }
+}

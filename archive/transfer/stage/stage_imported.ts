@@ -1,0 +1,73 @@
+/**
+ * Reads the offline chunks of an imported file from its source, for staging.
+ *
+ * Invariants:
+ * - A file that a list has a checksum for is read whole and checked before any byte is handed on.
+ * - A file that takes room on the data device is copied before the rest of its import. Only then can it
+ *   be released again.
+ */
+
+import type { InodeInfo, Range, VolumeFile } from "../../../fs/live/volume.ts";
+import { ENOSPC } from "../../../format/errno.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import { endOf, lengthOf, within } from "../../stored/pack/sparse_map.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll } from "../../stored/state/inodes.ts";
+import { awaitsItsImport, type Origin } from "../../stored/state/origin.ts";
+import { IMPORTED, TO_COPY } from "../../stored/state/queues.ts";
+import { blocksOf, without } from "../read/compare.ts";
+import { checkListed, chunked, Origins, readListed } from "../read/origins.ts";
+import { rotated } from "../read/tape_order.ts";
+
+/** Call it before room is made for a file. It does nothing to one that is not imported. */
+export async function copyFirst({ volume }: Archive, info: InodeInfo): Promise<void> {
+  if (!awaitsItsImport(info)) return;
+  const change = { ino: info.ino, set: [TO_COPY.entry(0)], remove: IMPORTED.entriesOf(info) };
+  await changeAll(volume, [change]).catch(nullFor(ENOSPC));
+}
+
+/** The whole chunks that a range touches. */
+export function chunksAround(range: Range, size: number, chunkBytes: number): Range {
+  const offset = range.offset - range.offset % chunkBytes;
+  const end = Math.min(size, Math.ceil(endOf(range) / chunkBytes) * chunkBytes);
+  return blocksOf({ offset, bytes: Math.max(0, end - offset) });
+}
+
+export interface ImportedStaging {
+  readonly open: VolumeFile;
+  readonly range: Range;
+  /** The byte to begin with. */
+  readonly wanted: number;
+  onData(bytes: number): void;
+  /** Gets the holes, before any data. */
+  clear(hole: Range): Promise<void>;
+  /** `data` is filled with zeros to whole blocks. */
+  put(chunk: Range, data: Uint8Array): Promise<void>;
+}
+
+/** `DamageError`: the source's file has changed, or has not its listed checksum. */
+export async function stageImported(archive: Archive, origin: Origin, staging: ImportedStaging) {
+  const { size, checksums } = origin, { chunkBytes } = archive.policy, { open, onData } = staging;
+  const offline = await open.offlineRanges(chunksAround(staging.range, size, chunkBytes));
+  if (offline.length === 0) return;
+  await using origins = new Origins(archive);
+  await using source = await origins.open(origin);
+  const whole = checksums && size <= chunkBytes ? await readListed(source, origin) : null;
+  if (checksums && whole === null) await checkListed(source, origin, () => onData(0));
+  const data = await Array.fromAsync(source.dataRanges());
+  const blocks = data.map(({ offset, length }) => blocksOf({ offset, bytes: length }));
+  // All of them, since staging reserves space ahead and blocks with space cannot be punched.
+  const all = blocksOf({ offset: 0, bytes: size });
+  const uncleared = lengthOf(data) === size ? [] : await open.offlineRanges(all);
+  for (const hole of without(uncleared, blocks)) await staging.clear(hole);
+  const chunks = [...chunked(offline.flatMap((range) => within(data, range)), chunkBytes)];
+  const first = Math.max(0, chunks.findIndex((chunk) => endOf(chunk) > staging.wanted));
+  for (const chunk of rotated(chunks, first)) {
+    const { offset, length } = chunk;
+    const bytes = new Uint8Array(blocksOf({ offset, bytes: length }).length);
+    if (whole === null) await source.read(bytes.subarray(0, length), offset);
+    else bytes.set(whole.subarray(offset, offset + length));
+    onData(length);
+    await staging.put(chunk, bytes);
+  }
+}

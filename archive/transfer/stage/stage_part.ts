@@ -1,0 +1,133 @@
+/**
+ * Stages the part of a large file that a reader waits for, and more ahead of one who goes on.
+ *
+ * Nothing is remembered of readers. The part is as long as the data that is online just before it, so
+ * it doubles for a program that reads on, and is one chunk for a program that jumps.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import type { Range } from "../../../fs/live/volume.ts";
+import type { Agent } from "../agent.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { endOf } from "../../stored/pack/sparse_map.ts";
+import { originOf } from "../../stored/state/origin.ts";
+import { blocksOf } from "../read/compare.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import { isKeptOnline, releaseAround } from "../space/release.ts";
+import { NoRoomError, type Room, roomFor } from "../space/room.ts";
+import {
+  bytesLacking,
+  chunkBytesOf,
+  pieceAt,
+  requireStamp,
+  roundUp,
+  stageFile,
+  type StageOptions,
+} from "./stage_file.ts";
+import { chunksAround, copyFirst } from "./stage_imported.ts";
+import { type Subject, survey } from "../../stored/copies/survey.ts";
+
+const MAX_CHUNKS_AHEAD = 64;
+/** Shares of the data device: the most for one part, and for a file that can never be online whole. */
+const PART_SHARE = 1 / 16;
+const OVERSIZED_SHARE = 1 / 8;
+
+export interface Part extends Range {
+  /** The most that staging it fetches. */
+  readonly bytes: number;
+  /** The file has more than its share of the device, and gives that up first. */
+  readonly replacesRest: boolean;
+}
+
+/** Of the chunks that a range touches. A piece without a table counts whole. */
+function bytesOf(piece: Piece, range: Range): number {
+  const from = Math.max(0, range.offset - piece.offset);
+  const to = Math.min(piece.bytes, endOf(range) - piece.offset);
+  if (from >= to) return 0;
+  const chunkBytes = chunkBytesOf(piece), all = roundUp(piece.length);
+  if (chunkBytes === null) return all;
+  const upTo = (bytes: number) => Math.ceil(bytes / chunkBytes) * chunkBytes;
+  // Holes move the borders of chunks, and only the pack knows where to.
+  if (piece.map) return Math.min(upTo(Math.max(0, to - from - SM_SIZE)) + chunkBytes, all);
+  return Math.min(upTo(to), all) - (from - from % chunkBytes);
+}
+
+/**
+ * The parts that would serve a reader at `offset`, the best first and the smallest last. None if that
+ * block is online. `byPieces`: the best is a whole piece, because each read may load a cartridge.
+ */
+export async function partsAt(
+  { volume, policy }: Agent,
+  { info }: Subject,
+  offset: number,
+  byPieces: boolean,
+): Promise<Part[]> {
+  const stamp = originOf(info) === null ? requireStamp(info) : null;
+  const { total } = await volume.dataSpace();
+  const online = info.onlineBlocks * SM_SIZE, { chunkBytes } = policy;
+  const chunks = Math.min(MAX_CHUNKS_AHEAD, Math.floor(PART_SHARE * total / chunkBytes));
+  const from = offset - Math.min(offset, online, chunks * chunkBytes);
+  await using open = await volume.open(info.ino);
+  const offline = await open.offlineRanges({ offset: from, length: offset + SM_SIZE - from });
+  const last = offline.at(-1);
+  if (last === undefined || endOf(last) <= offset) return [];
+  const run = last.offset < offset
+    ? 0
+    : offset - endOf(offline.at(-2) ?? { offset: from, length: 0 });
+  const data = stamp?.pieces.reduce((sum, { length }) => sum + length, 0) ?? info.size;
+  const replacesRest = data > policy.release.above * total && online > OVERSIZED_SHARE * total;
+  const ranges = [
+    ...byPieces && stamp && offset < stamp.size ? [blocksOf(pieceAt(stamp, offset))] : [],
+    ...run > SM_SIZE ? [{ offset, length: run }] : [],
+    { offset, length: SM_SIZE },
+  ];
+  return ranges.map((range) => {
+    const bytes = stamp?.pieces.reduce((sum, piece) => sum + bytesOf(piece, range), 0) ??
+      chunksAround(range, info.size, chunkBytes).length;
+    return { ...range, bytes, replacesRest };
+  });
+}
+
+/** Fails as `stageFile` does. */
+export async function stagePart(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  part: Part,
+  options: StageOptions,
+): Promise<void> {
+  await copyFirst(agent, file.info);
+  using room = await roomForPart(agent, file, part);
+  await stageFile(agent, file, copies, { ...options, range: part, room });
+}
+
+/**
+ * The parts of a file that is kept online are never released again. Unless all of it fits, they leave
+ * as much room as they take: its reader cannot get to the end, and must not hold up other readers.
+ */
+async function bytesToClaim(agent: Agent, file: Subject, part: Part): Promise<number> {
+  const { info } = file, online = info.onlineBlocks * SM_SIZE;
+  if (online === 0 || !await isKeptOnline(agent, file)) return part.bytes;
+  return Math.max(part.bytes, Math.min(bytesLacking(info), 2 * part.bytes + online));
+}
+
+/** Where other files cannot make the room, the rest of this file does. */
+async function roomForPart(agent: Agent, seen: Subject, part: Part): Promise<Room> {
+  const { ino } = seen.info, bytes = await bytesToClaim(agent, seen, part);
+  const claim = () => roomFor(agent, ino, bytes, () => Promise.resolve(bytes));
+  const releaseRest = async () => {
+    // One call of the reader can begin in the chunk before, and needs both.
+    const offset = Math.max(0, part.offset - agent.policy.chunkBytes);
+    const [file] = (await survey(agent, [{ ino }])).files;
+    const kept = { offset, length: endOf(part) - offset };
+    return file !== undefined && await releaseAround(agent, file, kept);
+  };
+  if (part.replacesRest) await releaseRest();
+  try {
+    return await claim();
+  } catch (e) {
+    if (!(e instanceof NoRoomError) || e.isForEver || !await releaseRest()) throw e;
+    agent.staging.refusal.until = 0;
+    return await claim();
+  }
+}

@@ -1,0 +1,435 @@
+/**
+ * Serves the programs that wait for offline data.
+ *
+ * Invariant: a waiter gets an error only when no copy can ever serve it, or when a rule refuses it. For
+ * a target that is away, a pack that thaws or a full device it goes on waiting.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import { EAGAIN, EIO, ENODATA, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { isColdFailure, survivable, TargetError } from "../../base/errors.ts";
+import { isAtHand } from "../../base/target.ts";
+import { together } from "../../base/together.ts";
+import { type Agent, renewedAgent } from "../agent.ts";
+import type { Policy } from "../../base/policy/policy.ts";
+import { lacksStamp, originOf } from "../../stored/state/origin.ts";
+import { stampForStaging } from "../../stored/state/stamp.ts";
+import type { Allowances, Settle } from "../read/allowances.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import type { Via } from "../read/fetch.ts";
+import { expectReadsOf } from "../read/recorded.ts";
+import { Neighbours } from "./neighbours.ts";
+import { Prepaid } from "../read/prepaid.ts";
+import { Progress } from "./progress.ts";
+import { overLimit, RefusalError, RefusalLog } from "../read/refusals.ts";
+import { NoRoomError, spareRoomFor } from "../space/room.ts";
+import { outcomeOfStaging, type Scheduler } from "./scheduler.ts";
+import { bytesLacking, IN_MEMORY_BYTES, stageFile, type StageOptions } from "./stage_file.ts";
+import { copyFirst } from "./stage_imported.ts";
+import { partsAt, stagePart } from "./stage_part.ts";
+import { nameOf, type Subject, survey } from "../../stored/copies/survey.ts";
+import { thawFile } from "../read/thaw.ts";
+import { type Recall, type Wait, type Waiter, Waits, WHOLE_FILE } from "./waits.ts";
+
+/**
+ * The mount cannot tell us of a new waiter, so we ask. The pause is a twentieth of the time since
+ * there was one, within these bounds.
+ */
+const POLL = { leastMs: 10, mostMs: 30, share: 1 / 20 };
+/** Waiters' files are traced together up to this depth. A deeper one would hold up the others. */
+const MAX_DEPTH = 64;
+const RECORDS_MS = 1000;
+
+/** The programs that wait: those of the mount, and perhaps of other nodes. */
+export interface Waiters extends Pick<Volume, "failWaiters"> {
+  waiters(): Promise<Waiter[]>;
+  /** This agent cannot serve them now. Returns whether another agent is asked to. */
+  postponed?(file: Subject, waiter: Waiter): Promise<boolean>;
+}
+
+/** Ends a recall that nobody waits for. No `FsError`, so that nothing takes it for a failure. */
+const DESERTED = Symbol("nobody waits for it");
+
+/** The next copy to try needs a cartridge or a thaw, which this work is not worth. */
+class NotAtHandError extends FsError {
+  constructor() {
+    super(EIO, "it is on tape or in cold storage");
+  }
+}
+
+const atHandOnly = (via: Via): Via => (target, ...rest) =>
+  isAtHand(target) ? via(target, ...rest) : Promise.reject(new NotAtHandError());
+
+/** A range of a file, and the most that staging it fetches. */
+type Extent = Range & { readonly bytes: number };
+
+const allOf = ({ info }: Subject): Extent => ({ ...WHOLE_FILE, bytes: bytesLacking(info) });
+
+/** One waiter, while it is being served. */
+interface Case {
+  /** With the configuration that `file` and `copies` were read by. */
+  readonly agent: Agent;
+  readonly wait: Wait;
+  readonly waiter: Waiter;
+  readonly recall: Recall;
+  readonly file: Subject;
+  readonly copies: Copies;
+  readonly user: number;
+}
+
+export class WaiterService {
+  readonly #waits = new Waits();
+  readonly #prepaid: Prepaid;
+  readonly #neighbours: Neighbours;
+  /** Files that are to be fetched ahead, and have no slot yet. */
+  readonly #queuedAhead = new Set<number>();
+  readonly #refusals: RefusalLog;
+  readonly #working = new Set<Promise<unknown>>();
+  readonly #thrown: unknown[] = [];
+  #recent: { copies: Copies; at: number; policy: Policy } | null = null;
+
+  constructor(
+    private readonly first: Agent,
+    private readonly scheduler: Scheduler,
+    private readonly waiters: Waiters,
+    private readonly allowances: Allowances,
+  ) {
+    this.#prepaid = new Prepaid(first.clock, first.volume);
+    this.#refusals = new RefusalLog(first);
+    this.#neighbours = new Neighbours(first.volume, first.clock);
+  }
+
+  private get agent(): Agent {
+    return renewedAgent(this.first);
+  }
+
+  get waits(): Waits {
+    return this.#waits;
+  }
+
+  /** Ends only by throwing, when the agent stops or the mount is lost, and after its work has. */
+  async run(): Promise<never> {
+    try {
+      for (let quietMs = 0; this.#thrown.length === 0;) {
+        await this.#poll();
+        if (!this.#waits.isIdle) quietMs = 0;
+        const pause = Math.min(Math.max(POLL.leastMs, quietMs * POLL.share), POLL.mostMs);
+        await this.agent.clock.sleep(pause);
+        quietMs += pause;
+      }
+      throw this.#thrown[0];
+    } finally {
+      while (this.#working.size > 0) await Promise.all(this.#working);
+      await this.allowances.flush();
+      this.#thrown.length = 0;
+    }
+  }
+
+  #spawn(work: Promise<void>): void {
+    const ended: Promise<unknown> = work.catch((e: unknown) => this.#thrown.push(e))
+      .then(() => this.#working.delete(ended));
+    this.#working.add(ended);
+  }
+
+  async #poll(): Promise<void> {
+    const { clock, monitor } = this.agent, waits = this.#waits;
+    // Not thrown: no waiter would be served until all recalls from tape have ended.
+    const waiters = await this.waiters.waiters().catch(survivable), now = clock.now();
+    if (waiters instanceof FsError) {
+      return monitor.raise("listing waiters", `listing waiters: ${waiters.message}`);
+    }
+    monitor.clear("listing waiters");
+    for (const wait of waits.update(waiters, now)) {
+      const neighbour = waits.recallFor(wait.waiter)?.neighbour;
+      if (waits.isDue(wait, now)) this.#spawn(this.#serve(wait, now));
+      else if (neighbour && wait.since === now) {
+        this.#spawn(this.#fetchAhead(wait.waiter, neighbour));
+      }
+    }
+    for (const [recall, waiter] of waits.deserted(now)) {
+      this.#spawn(this.#endIfVain(recall, waiter));
+    }
+    monitor.since.oldestWaiter = waits.since;
+    monitor.newestWaiterAt = waits.newestSince;
+    if (waits.isIdle) monitor.clear("staging");
+  }
+
+  /** A reader that has left without its data was killed. One that got it may well read on. */
+  async #endIfVain(recall: Recall, waiter: Waiter): Promise<void> {
+    const isVain = waiter.needsAll || await this.#lacksBlock(waiter).catch(survivable);
+    // In doubt the recall goes on, and reports what is wrong with the file.
+    if (isVain !== true || recall.last !== null) return;
+    recall.end.abort(DESERTED);
+    this.#waits.forget(recall);
+  }
+
+  async #lacksBlock({ ino, offset }: Waiter): Promise<boolean> {
+    await using open = await this.agent.volume.open(ino).catch(nullFor(ENOENT));
+    return open === null || (await open.offlineRanges({ offset, length: SM_SIZE })).length > 0;
+  }
+
+  async #serve(wait: Wait, now: number): Promise<void> {
+    const { clock, monitor } = this.agent, { waiter } = wait, { ino, offset } = waiter;
+    const recall = this.#waits.begin(ino, { last: { waiter, at: now } });
+    this.#queuedAhead.delete(ino);
+    let isDone = false;
+    try {
+      const { agent, file: seen, broken, copies } = await this.#look(ino);
+      if (broken) throw broken.error;
+      const file = seen && !waiter.isRelayed ? await this.#withRule(agent, seen) : seen;
+      if (file === undefined) {
+        monitor.log(`error: cannot stage inode ${ino}: it was removed`);
+        await this.waiters.failWaiters(ino, EIO);
+      } else if (file.info.offlineBlocks > 0) {
+        const user = waiter.uid ?? file.info.uid;
+        if (!await this.#answer({ agent, wait, waiter, recall, file, copies, user })) return;
+      }
+      isDone = true;
+    } catch (e) {
+      if (e === DESERTED) return;
+      wait.obstacle = survivable(e);
+      monitor.raise("staging", `cannot stage inode ${ino}: ${wait.obstacle.message}`);
+    } finally {
+      this.#waits.forget(recall);
+      this.#waits.pause(wait, offset, isDone, clock.now());
+    }
+  }
+
+  /** Whether a rule may have something to say about staging the file, and we do not know which. */
+  #lacksRule({ policy }: Agent, { verdict }: Subject): boolean {
+    return verdict === null &&
+      policy.rules.some((rule) => (rule.stage ?? rule.stagePerDay) !== undefined);
+  }
+
+  /** Traces the file to the root by itself if its rule is needed. Undefined if it is gone. */
+  async #withRule(agent: Agent, seen: Subject): Promise<Subject | undefined> {
+    if (!this.#lacksRule(agent, seen)) return seen;
+    const { files: [file], unreadable: [broken] } = await survey(agent, [seen.info]);
+    if (broken) throw broken.error;
+    if (file === undefined || !this.#lacksRule(agent, file)) return file;
+    throw new FsError(
+      EAGAIN,
+      "its rule is unknown: a directory above it is being moved or damaged",
+    );
+  }
+
+  /** Returns whether the waiter has its data or an error. */
+  async #answer(one: Case): Promise<boolean> {
+    const { agent, waiter, file } = one, failure = await this.#stage(one);
+    // Other blocks of the file may have a good copy, and other users an allowance.
+    const fail = (errno: number) => this.waiters.failWaiters(waiter.ino, errno, waiter.offset);
+    if (failure instanceof RefusalError) {
+      this.#refusals.log(failure, () => `${nameOf(file)} is not staged`);
+      await fail(failure.errno);
+      return true;
+    }
+    const { result, path, reason, isThawing } = await outcomeOfStaging(
+      agent,
+      file,
+      failure,
+      true,
+    );
+    one.wait.obstacle = result === "later" ? failure : null;
+    if (result === "failed") {
+      agent.monitor.logFailure("stage", { ino: waiter.ino, path, reason });
+      // The damage may lie in what was fetched ahead, while the mount still lists this reader.
+      if (waiter.needsAll || await this.#lacksBlock(waiter)) await fail(EIO);
+    } else if (result === "later" && !isThawing) {
+      agent.monitor.raise("staging", `${path} waits: ${reason}`);
+    }
+    return result !== "later";
+  }
+
+  /** Stages as much of the file as the waiter and the rule call for. Returns the failure. */
+  async #stage(one: Case): Promise<FsError | null> {
+    const { agent, waiter, file, recall, copies } = one, { info, verdict } = file;
+    const hasParts = !waiter.needsAll && canBeCheckedInParts(info) &&
+      info.size > agent.policy.chunkBytes;
+    if (verdict?.stage === "explicit" && !waiter.isRelayed) {
+      return new RefusalError(one.user, ENODATA, 'its rule has stage = "explicit"');
+    }
+    this.#spawn(this.#fetchAhead(waiter, file));
+    // A relayed waiter may be a writer, and its agent has tried the copies that are at hand.
+    if (hasParts && verdict?.stage === undefined && !waiter.isRelayed) {
+      const failure = await this.#stagePart(one, { isAtHandOnly: true });
+      if (!(failure instanceof NotAtHandError)) return failure;
+    }
+    recall.range = WHOLE_FILE;
+    const failure = await this.#attempt(
+      one,
+      allOf(file),
+      (options) => stageFile(agent, file, copies, options),
+    );
+    const isTooLarge = failure instanceof NoRoomError || failure instanceof RefusalError;
+    return hasParts && isTooLarge ? await this.#stagePart(one, { isAtHandOnly: false }) : failure;
+  }
+
+  /** Stages the best part that has room and that the user's allowance covers. */
+  async #stagePart(one: Case, { isAtHandOnly }: { isAtHandOnly: boolean }) {
+    const { agent, file, copies, recall, waiter } = one;
+    let failure: FsError | null = null;
+    const parts = await partsAt(agent, file, waiter.offset, !isAtHandOnly).catch(survivable);
+    if (parts instanceof FsError) return parts;
+    for (const part of parts) {
+      recall.range = part;
+      failure = await this.#attempt(one, part, (options) => {
+        const via = isAtHandOnly ? atHandOnly(options.via) : options.via;
+        return stagePart(agent, file, copies, part, { ...options, via });
+      });
+      if (!(failure instanceof NoRoomError || failure instanceof RefusalError)) break;
+    }
+    return failure;
+  }
+
+  /** Runs `stage` in the user's turn, and charges the user for it. */
+  async #attempt(
+    one: Case,
+    extent: Extent,
+    stage: (options: StageOptions & { via: Via }) => Promise<void>,
+  ): Promise<FsError | null> {
+    const { agent, waiter, recall: { end: { signal } }, file, copies, user } = one;
+    const settle = await this.#charge(one, extent);
+    if (settle === null) return overLimit(user);
+    // A user under a limit gets no more thawed than was charged.
+    const thawed = file.verdict?.stagePerDay ? extent : WHOLE_FILE;
+    const progress = one.recall.progress = new Progress(agent.clock, extent.bytes);
+    let isOrdered = false, failure: FsError | null;
+    const onData = (length: number) => {
+      signal.throwIfAborted();
+      progress.fetched += length;
+    };
+    try {
+      failure = await this.scheduler.run(
+        { user, isWaiter: true, signal },
+        extent.bytes,
+        (via) =>
+          stage({ wanted: waiter.offset, via: progress.watching(via), onData })
+            .catch((e) => thawFile(copies, file.info, e, thawed)),
+      );
+      if (failure === null) await this.#prepaid.end(user, file, extent);
+      else if (isColdFailure(failure) && !this.#isElsewhere(failure)) {
+        await this.#prepaid.add(user, file, extent, one.wait.since);
+        isOrdered = true;
+      }
+    } finally {
+      settle(isOrdered ? extent.bytes : progress.fetched);
+    }
+    return failure instanceof TargetError ? await this.#relay(one, failure) : failure;
+  }
+
+  /** The keeper stages the whole file, so it is asked only if the user's allowance covers that. */
+  async #relay(one: Case, failure: TargetError): Promise<FsError> {
+    const { wait, waiter, file, user } = one, all = allOf(file);
+    const settle = await this.#charge(one, all);
+    if (settle === null) return this.#isElsewhere(failure) ? overLimit(user) : failure;
+    let isAsked = false;
+    try {
+      isAsked = await this.waiters.postponed?.(file, waiter) ?? false;
+      if (isAsked) await this.#prepaid.add(user, file, all, wait.since);
+      return failure;
+    } finally {
+      settle(isAsked ? all.bytes : 0);
+    }
+  }
+
+  #isElsewhere(failure: FsError): boolean {
+    return failure instanceof TargetError &&
+      this.agent.targets.get(failure.target) instanceof ElsewhereTarget;
+  }
+
+  #charge({ wait, waiter, file, user }: Case, extent: Extent): Promise<Settle | null> {
+    const isFree = waiter.isRelayed || this.#prepaid.covers(user, file, extent, wait.since);
+    return this.allowances.charge(user, isFree ? null : file.verdict, extent.bytes);
+  }
+
+  /** Stages the small files that the waiter's program is likely to read after `file`. */
+  async #fetchAhead(waiter: Waiter, file: Subject): Promise<void> {
+    const { agent } = this, user = waiter.uid ?? file.info.uid;
+    if (waiter.isRelayed) return;
+    try {
+      const inos = await this.#neighbours.after(user, file.info);
+      const entries = inos.filter((ino) => !this.#queuedAhead.has(ino)).map((ino) => ({ ino }));
+      if (entries.length === 0) return;
+      const { files } = await survey(agent, entries, MAX_DEPTH),
+        copies = await this.#recentCopies(agent);
+      const wanted = files.filter((next) => isWorthFetching(next) && !this.#lacksRule(agent, next))
+        .filter(({ info }) => seemsReadable(waiter, file.info, info));
+      expectReadsOf(copies, wanted);
+      await Promise.all(wanted.map((next) => {
+        this.#queuedAhead.add(next.info.ino);
+        const stage = (via: Via) => this.#stageAhead(agent, user, next, copies, atHandOnly(via));
+        // A failure is left to the file's reader, who may never come, and meets it again if so.
+        return this.scheduler.run({ user, isWaiter: false }, 0, stage);
+      }));
+    } catch (e) {
+      if (survivable(e).errno === ENOENT) return;
+      agent.monitor.log(
+        `warning: cannot fetch the files after ${nameOf(file)}: ${survivable(e).message}`,
+      );
+    }
+  }
+
+  /** It takes only room that is free already: a guess is no reason to release another file. */
+  async #stageAhead(agent: Agent, user: number, file: Subject, copies: Copies, via: Via) {
+    const { info, verdict } = file, bytes = bytesLacking(info);
+    if (!this.#queuedAhead.delete(info.ino) || this.#waits.has(info.ino)) return;
+    using room = spareRoomFor(agent, info.ino, bytes);
+    if (room === null) return;
+    const recall = this.#waits.begin(info.ino, { last: null, neighbour: file });
+    let fetched = 0, settle: Settle | null = null;
+    try {
+      settle = await this.allowances.charge(user, verdict, bytes);
+      if (settle === null) return;
+      await copyFirst(agent, info);
+      await stageFile(agent, file, copies, { room, via, onData: (length) => fetched += length });
+    } finally {
+      settle?.(fetched);
+      this.#waits.forget(recall);
+    }
+  }
+
+  readonly #look = together(async (inos: number[]) => {
+    const { agent } = this;
+    const { files, unreadable } = await survey(agent, inos.map((ino) => ({ ino })), MAX_DEPTH);
+    const found = new Map(files.map((file) => [file.info.ino, file]));
+    const copies = await this.#recentCopies(agent);
+    return inos.map((ino) => ({
+      agent,
+      file: found.get(ino),
+      broken: unreadable.find((u) => u.ino === ino),
+      copies,
+    }));
+  });
+
+  /** Neighbours are mostly in one pack. An outdated record only changes which copy is tried first. */
+  async #recentCopies(agent: Agent): Promise<Copies> {
+    const { clock, policy } = agent, now = clock.now();
+    if (this.#recent?.policy !== policy || Math.abs(now - this.#recent.at) > RECORDS_MS) {
+      this.#recent = { copies: await Copies.of(agent), at: now, policy };
+    }
+    return this.#recent.copies;
+  }
+}
+
+/** A program may want only a little of a larger file. */
+const isWorthFetching = ({ info, verdict }: Subject): boolean =>
+  info.offlineBlocks > 0 && info.size <= IN_MEMORY_BYTES && verdict?.stage !== "explicit" &&
+  !lacksStamp(info);
+
+/** A list's checksum is of a whole file. */
+function canBeCheckedInParts(info: InodeInfo): boolean {
+  const origin = originOf(info);
+  return origin === null ? stampForStaging(info) !== null : origin.checksums === undefined;
+}
+
+/** Judges by the modes alone, and by the file that the waiter's user has been able to open. */
+function seemsReadable({ uid }: Waiter, opened: InodeInfo, other: InodeInfo): boolean {
+  if (uid === 0 || uid === other.uid || (other.mode & 0o004) !== 0) return true;
+  const isAlike = (mask: number) => (other.mode & mask) === (opened.mode & mask);
+  return other.gid === opened.gid && isAlike(0o044) &&
+    (other.uid === opened.uid || (other.mode & 0o040) !== 0);
+}

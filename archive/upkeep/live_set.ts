@@ -1,0 +1,133 @@
+/** The contents that kept points and files refer to, in a temporary database. */
+
+import { InodeSet } from "../stored/catalog/inode_set.ts";
+import { recordsFrom } from "../stored/catalog/reader.ts";
+import type { InodeRecord } from "../stored/catalog/record.ts";
+import type { ArchiveEnv } from "../base/env.ts";
+import { contentsOf, spaceOf, stemOf } from "../stored/pack/editions.ts";
+import type { Piece } from "../stored/pack/manifest.ts";
+import { packRecordIn } from "../stored/index/packs.ts";
+import { factsOf, type PackFacts } from "../stored/state/pack_records.ts";
+import { Tables } from "../base/tables.ts";
+import { isFile } from "../stored/state/inodes.ts";
+import { newestStamp, packTag, type Stamp, type StampPiece } from "../stored/state/stamp.ts";
+import { type Keeping, requireHeads } from "../stored/points/kept.ts";
+import { filesIn, knownPieces } from "../stored/copies/stamped_files.ts";
+
+export class LiveSet implements Disposable {
+  /** Inodes that some point has with a piece whose pack they have no tag of. */
+  readonly untagged = new Set<number>();
+  /** Files that some point has without a stamp of their version. */
+  readonly unstamped = new InodeSet();
+  readonly #tables: Tables;
+  /** Neighbouring files mostly lie in one pack. */
+  #lastNamed = "";
+  #isIndexed = false;
+  /** Sums of the segments that were taken in: targets have the same. */
+  readonly #seen = new Set<string>();
+
+  constructor(private readonly env: ArchiveEnv) {
+    this.#tables = new Tables(env.spool);
+    this.#tables.define(`
+      CREATE TABLE needs (stem TEXT, contents TEXT, bytes INT,
+        PRIMARY KEY (stem, contents)) WITHOUT ROWID;
+      CREATE TABLE named (stem TEXT, pack TEXT, PRIMARY KEY (stem, pack)) WITHOUT ROWID;
+      CREATE TABLE recorded (pack TEXT PRIMARY KEY, facts TEXT, isOld INT) WITHOUT ROWID`);
+  }
+
+  /** Reads all that is kept on a target, and throws unless it can. */
+  async addPoints({ shelf, cut, base }: Keeping): Promise<void> {
+    requireHeads(shelf, base);
+    if (base?.head.merged?.retired) return;
+    using phase = this.env.monitor.begin(`reading the catalog on ${shelf.target.name}`, "record");
+    for await (const { point, lines } of recordsFrom(shelf, cut, this.#seen)) {
+      phase.count += lines.length;
+      this.env.signal.throwIfAborted();
+      for (const { record } of lines) this.#addRecord(record, point === cut);
+    }
+  }
+
+  addStamp({ pieces, ...stamp }: Stamp): void {
+    this.#add(pieces.map((piece) => ({ ...stamp, piece })));
+  }
+
+  /** Returns whether there are any. */
+  async addFilesIn(pack: string): Promise<boolean> {
+    let hasFiles = false;
+    for await (const files of filesIn(this.env.volume, pack)) {
+      for (const { pieces } of files) this.#add(pieces);
+      hasFiles = true;
+    }
+    return hasFiles;
+  }
+
+  /** Whether an expired point has the pack's record. If not, its manifest may be all that tells of a version. */
+  isOld(pack: string): boolean {
+    return this.#tables.one("SELECT 1 FROM recorded WHERE pack = ? AND isOld", pack) !== undefined;
+  }
+
+  /** What the kept points say of the pack. */
+  factsOf(pack: string): PackFacts | null {
+    const sql = "SELECT facts FROM recorded WHERE pack = ?";
+    return JSON.parse(this.#tables.one<{ facts: string }>(sql, pack)?.facts ?? "null");
+  }
+
+  /** The editions of the pack that stamps name, whether or not they still exist. */
+  namedEditions(pack: string): ReadonlySet<string> {
+    const sql = "SELECT pack FROM named WHERE stem = ?";
+    return new Set(this.#tables.all<{ pack: string }>(sql, stemOf(pack)).map((row) => row.pack));
+  }
+
+  /** An estimate for a pack of only what is needed. */
+  bytesIn(pack: string): number {
+    const sql = "SELECT total(bytes) AS bytes FROM needs WHERE stem = ?";
+    return this.#tables.one<{ bytes: number }>(sql, stemOf(pack))!.bytes;
+  }
+
+  /** Of `contentsOf`, in any edition. */
+  contentsIn(pack: string): Set<string> {
+    const sql = "SELECT contents FROM needs WHERE stem = ?";
+    return new Set(
+      this.#tables.all<{ contents: string }>(sql, stemOf(pack)).map((r) => r.contents),
+    );
+  }
+
+  /** Of some of the packs in which the same contents are needed. */
+  stemsWith(piece: Piece, most: number): string[] {
+    // Only now: most passes remove nothing, and would pay for it with each row.
+    if (!this.#isIndexed) this.#tables.define("CREATE INDEX by_contents ON needs (contents)");
+    this.#isIndexed = true;
+    const sql = "SELECT stem FROM needs WHERE contents = ? LIMIT ?";
+    return this.#tables.all<{ stem: string }>(sql, contentsOf(piece), most).map(({ stem }) => stem);
+  }
+
+  [Symbol.dispose](): void {
+    this.#tables[Symbol.dispose]();
+  }
+
+  #addRecord(record: InodeRecord, isExpired: boolean): void {
+    const xattrs = new Map(record.xattrs), stamp = newestStamp(xattrs);
+    const isStamped = `${stamp?.dataVersion}` === record.version;
+    if (isFile(record) && record.size > 0 && !isStamped) this.unstamped.add(record.ino);
+    if (xattrs.size === 0) return;
+    const pack = packRecordIn(record);
+    if (pack !== null) {
+      const sql = `INSERT INTO recorded VALUES (?1, ?2, ?3)
+        ON CONFLICT DO UPDATE SET facts = ?2, isOld = isOld OR ?3`;
+      this.#tables.run(sql, pack.id, JSON.stringify(factsOf(pack)), +isExpired);
+    }
+    this.#add(knownPieces(record.ino, xattrs, " in the catalog"));
+    const isUntagged = ({ pack }: Piece) => !xattrs.has(packTag(pack));
+    if (stamp?.pieces.some(isUntagged)) this.untagged.add(record.ino);
+  }
+
+  #add(pieces: readonly StampPiece[]): void {
+    for (const { piece } of pieces) {
+      const stem = stemOf(piece.pack), sql = "INSERT OR IGNORE INTO needs VALUES (?, ?, ?)";
+      this.#tables.run(sql, stem, contentsOf(piece), spaceOf(piece));
+      if (piece.pack === this.#lastNamed) continue;
+      this.#tables.run("INSERT OR IGNORE INTO named VALUES (?, ?)", stem, piece.pack);
+      this.#lastNamed = piece.pack;
+    }
+  }
+}

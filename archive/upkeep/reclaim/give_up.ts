@@ -1,0 +1,142 @@
+/**
+ * Gives up the points that cannot be read, and those that add to them, so that reclaiming goes on.
+ *
+ * Invariants:
+ * - The volume has the whole archive, every target answers, and what one can replace was replaced.
+ * - A point that is whole stays, and the newest on each catalog target is one.
+ * - No pack goes here: those that only these points needed are condemned like any others.
+ */
+
+import { EAGAIN, EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { Chain } from "../../stored/points/chain.ts";
+import { type Gap, markGap } from "../../stored/catalog/gaps.ts";
+import { markVoid } from "../../stored/points/heads.ts";
+import { isLost, nullIfLost, readSegment } from "../../stored/catalog/objects.ts";
+import {
+  comparePoints,
+  lostHeads,
+  readShelf,
+  type Shelf,
+  type Shelved,
+  type Slot,
+} from "../../stored/catalog/shelf.ts";
+import { survivable, TargetError } from "../../base/errors.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { requireOwned } from "../../stored/state/ownership.ts";
+import { isRestoreDue } from "../../stored/state/unread.ts";
+import { mendCatalog } from "../verify/mend_catalog.ts";
+import { segmentsOf } from "../../stored/points/kept.ts";
+import { Gate } from "./gate.ts";
+
+export interface GivenUp {
+  readonly target: string;
+  /** Heads that cannot be read, and points that are not whole. */
+  readonly points: number;
+  /** The times of the first and last of those whose heads can be read. */
+  readonly from: number | null;
+  readonly to: number | null;
+}
+
+async function hasSegments({ target }: Shelf, { head }: Shelved): Promise<boolean> {
+  for (const segment of segmentsOf(head)) {
+    if (await readSegment(target, segment).catch(nullIfLost) === null) return false;
+  }
+  return true;
+}
+
+async function lostOn(archive: Archive, name: string) {
+  const shelf = await readShelf(archive.targets.get(name)!, archive.id), { base, live } = shelf;
+  const away = shelf.unreadable.find(({ error }) => !isLost(error));
+  if (away) throw away.error;
+  const whole = new Set(base?.head.merged?.retired ? [base.head.id] : []), broken: Shelved[] = [];
+  for (const point of live) {
+    archive.signal.throwIfAborted();
+    const { id, previous } = point.head;
+    if ((previous === null || whole.has(previous.id)) && await hasSegments(shelf, point)) {
+      whole.add(id);
+    } else broken.push(point);
+  }
+  const slots: Slot[] = [...broken.toReversed(), ...lostHeads(shelf, null)];
+  const [from, to] = [0, -1].map((at) => broken.at(at)?.head.time ?? null);
+  // One that was unmounted meanwhile has lost nothing.
+  await requireOwned(archive, name);
+  return { shelf, slots, whole, told: { target: name, points: slots.length, from, to } };
+}
+
+/** Between the whole points around it. */
+function gapAt(points: readonly Shelved[], slot: Slot | Shelved, now: number): Gap {
+  const order = "head" in slot ? slot.head : slot.order;
+  const next = points.find(({ nr = 0, head }) =>
+    order === undefined ? nr > slot.nr! : comparePoints(head, order) > 0
+  );
+  const earlier = next === undefined ? points : points.slice(0, points.indexOf(next));
+  return { from: earlier.at(-1)?.head.time ?? 0, to: next?.head.time ?? now };
+}
+
+/** Returns whether it removed a head. */
+async function giveUpOn(archive: Archive, name: string, announce: (lost: GivenUp) => void) {
+  const isInUse = archive.policy.catalog.targets.includes(name);
+  const tip = isInUse ? await Chain.tipOf(archive, name) : null;
+  const { shelf, slots, whole, told } = await lostOn(archive, name);
+  if (slots.length === 0) return false;
+  if (isInUse && !whole.has(tip ?? "")) {
+    throw new FsError(
+      EAGAIN,
+      `target ${name}: its newest restore point is incomplete, so none is given up: check the target, and run this again`,
+    );
+  }
+  announce(told);
+  const points = shelf.live.filter((point) => !slots.includes(point)), now = archive.clock.now();
+  const gaps = slots.map((slot) => gapAt(points, slot, now));
+  // First, so that no interruption leaves a gap without its mark.
+  for (const gap of new Map(gaps.map((gap) => [gap.to, gap])).values()) {
+    await markGap(shelf.target, gap);
+  }
+  for (const { key, nr } of slots) {
+    if (nr !== undefined) await markVoid(archive, shelf, nr);
+    else if (!await new Gate(archive).removeFromCatalog(name, [key])) {
+      throw new TargetError(name, "locked", `${key} is still locked`);
+    }
+  }
+  return slots.some(({ nr }) => nr === undefined);
+}
+
+/** `announce` gets each target's share first. A dry run repairs nothing, and so may name too many. */
+export async function giveUpPoints(
+  archive: Archive,
+  { dryRun = false }: { dryRun?: boolean | undefined },
+  announce: (lost: GivenUp) => void,
+): Promise<void> {
+  using _lock = await archive.spool.lock("reclaim");
+  if (await isRestoreDue(archive)) {
+    const why = "this volume has only a part of the archive, so no restore point is given up";
+    throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);
+  }
+  const names = [...archive.targets.keys()];
+  const refuse = (e: FsError): never => {
+    throw new FsError(survivable(e).errno, `no restore point is given up: ${e.message}`);
+  };
+  const requireAll = async () => {
+    for (const name of names) await requireOwned(archive, name).catch(refuse);
+  };
+  await requireAll();
+  if (dryRun) {
+    for (const name of names) {
+      const { told } = await lostOn(archive, name);
+      if (told.points > 0) announce(told);
+    }
+    return;
+  }
+  const damaged: string[] = [];
+  for (const name of names) {
+    if ((await mendCatalog(archive, name).catch(refuse)).loss !== null) damaged.push(name);
+  }
+  await requireAll();
+  for (const name of damaged) {
+    // What a base had superseded counts again without it.
+    if (await giveUpOn(archive, name, announce)) await giveUpOn(archive, name, announce);
+    await mendCatalog(archive, name);
+  }
+  await archive.volume.sync();
+}

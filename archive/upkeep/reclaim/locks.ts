@@ -1,0 +1,192 @@
+/**
+ * Extends the locks on the targets that have `lock_for`, in rounds. A round lists the target and extends
+ * the lock of each object that is needed. Between rounds the target gets no request.
+ *
+ * Invariants:
+ * - Only what is known to be on its way out is left to lapse. All that is in doubt is extended.
+ * - A pack that a round passes over is noted first, so that it is locked again if it stays after all.
+ */
+
+import { survivable, TargetError } from "../../base/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { inFlight } from "../../base/in_flight.ts";
+import type { LockedObject, ObjectLocks, Target } from "../../base/target.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { Condemned } from "../../stored/state/condemned.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import type { LockRound, LockState } from "../../stored/state/home_values.ts";
+import { findSuperseded } from "./superseded.ts";
+
+/** Rounds begin so many times in `lock_for`. */
+export const ROUNDS_PER_LOCK = 3;
+const IN_FLIGHT = 16;
+/** The round's position is saved after so many. */
+const BATCH_OBJECTS = 1000;
+const MOST_FAILED_KEYS = 100;
+/** The folders whose keys begin with the id of a pack. */
+const PACK_FOLDERS = ["packs", "manifests", "sizes"];
+
+const packOf = (key: string): string | undefined =>
+  PACK_FOLDERS.includes(key.split("/")[0]) ? /\/([0-9a-f]{16})\./.exec(key)?.[1] : undefined;
+
+export interface LockStatus {
+  readonly target: string;
+  readonly lockMs: number;
+  /** All that is needed is locked at least until then. Null before the first round has ended. */
+  readonly until: number | null;
+  /** An object that somebody has deleted or overwritten. Its original is still there. */
+  readonly tampered: { readonly key: string; readonly at: number } | null;
+}
+
+async function stateKeyOf({ home }: Archive, name: string) {
+  const id = await home.get(`target.${name}`);
+  return id === null ? null : `locks.${id}` as const;
+}
+
+/** The packs that reclaiming has marked for deletion. */
+async function markedPacks(condemned: Condemned): Promise<Set<string>> {
+  const marks = [...await condemned.list("condemned"), ...await condemned.list("removing")];
+  return new Set(marks.map(({ id }) => id));
+}
+
+/** The keys of the catalog that reclaiming is to remove. None while some point cannot be read. */
+async function leavingCatalog(archive: Archive, target: Target): Promise<Set<string>> {
+  try {
+    const { keys, leftovers } = await findSuperseded(archive, target);
+    return new Set([...keys, ...leftovers.flatMap(({ keys }) => keys)]);
+  } catch (e) {
+    unreadable(e);
+    return new Set();
+  }
+}
+
+class Renewal {
+  readonly #locks: ObjectLocks;
+  readonly #condemned: Condemned;
+
+  constructor(
+    private readonly archive: Archive,
+    private readonly target: Target,
+    private readonly stateKey: `locks.${string}`,
+  ) {
+    this.#locks = target.locks!;
+    this.#condemned = new Condemned(archive);
+  }
+
+  async runIfDue(): Promise<void> {
+    const { home, clock } = this.archive, { lockMs } = this.#locks, now = clock.now();
+    const state = await home.get(this.stateKey) ?? { until: null, tampered: null, round: null };
+    let { round } = state;
+    // A round that is under way is given up only when its locks would be of little use.
+    const rounds = round?.after === null ? 1 : 2;
+    if (
+      round?.lockMs !== lockMs || Math.abs(now - round.began) >= rounds * lockMs / ROUNDS_PER_LOCK
+    ) {
+      round = { began: now, lockMs, after: "", failed: [], tampered: null };
+    } else if (round.after === null && round.failed.length === 0) return;
+    const until = round.began + lockMs;
+    if (round.after !== null) round = await this.#walk(state, round, until);
+    const { tampered } = round;
+    await home.set(this.stateKey, { ...state, tampered, round });
+    const failures = new Map<string, TargetError>();
+    for (const key of round.failed) {
+      for await (const object of this.#locks.objects(key)) {
+        // One that fails for good must not keep the others from their second try.
+        await object.extend(until).catch((e) => {
+          if (!(e instanceof TargetError)) throw e;
+          failures.set(key, e);
+        });
+      }
+    }
+    if (failures.size > 0) {
+      const failed = [...failures.keys()];
+      await home.set(this.stateKey, { ...state, tampered, round: { ...round, failed } });
+      throw failures.get(failed[0]);
+    }
+    await home.set(this.stateKey, { until, tampered, round: { ...round, failed: [] } });
+  }
+
+  async #walk(state: LockState, round: LockRound, until: number): Promise<LockRound> {
+    const { archive, target } = this, isNeeded = await this.#needs();
+    using phase = archive.monitor.begin(`extending the locks on ${target.name}`, "object");
+    for await (const batch of batchesOf(this.#locks.objects("", round.after!))) {
+      archive.signal.throwIfAborted();
+      const failed = [...round.failed];
+      await inFlight(IN_FLIGHT, batch, async (object) => {
+        if (!await isNeeded(object.key)) return;
+        // One object that fails must not keep the others from being extended.
+        await object.extend(until).catch((e) => {
+          if (!(e instanceof TargetError) || failed.push(object.key) > MOST_FAILED_KEYS) throw e;
+        });
+      });
+      const tampered = round.tampered ?? batch.find((o) => o.tamperedAt !== null)?.key ?? null;
+      round = { ...round, after: batch.at(-1)!.key, failed, tampered };
+      await archive.home.set(this.stateKey, { ...state, round });
+      phase.count += batch.length;
+    }
+    return { ...round, after: null };
+  }
+
+  async #needs(): Promise<(key: string) => Promise<boolean>> {
+    const { archive, target } = this, marked = await markedPacks(this.#condemned);
+    const leaving = await leavingCatalog(archive, target), copies = await Copies.of(archive);
+    for (const id of marked) await this.#condemned.noteUnlocked(id);
+    await archive.volume.sync();
+    return async (key) => {
+      const pack = packOf(key);
+      if (pack === undefined) return !leaving.has(key);
+      if (marked.has(pack)) return false;
+      const record = await copies.records.reread(pack).catch((e) => survivable(e) && null);
+      if (record === null || copies.belongs(target.name, record)) return true;
+      // Unless a drain has moved it, and waits for the lock to end.
+      return copies.verifiedOn(record).length === 0;
+    };
+  }
+}
+
+async function* batchesOf(objects: AsyncIterable<LockedObject>): AsyncIterable<LockedObject[]> {
+  const batch: LockedObject[] = [];
+  for await (const object of objects) {
+    if (batch.push(object) === BATCH_OBJECTS) yield batch.splice(0);
+  }
+  if (batch.length > 0) yield batch;
+}
+
+/** For the keeper, who may call it at any time. It goes on where it was interrupted. */
+export async function extendLocksIfDue(archive: Archive, target: Target): Promise<void> {
+  const key = await stateKeyOf(archive, target.name);
+  if (key !== null) await new Renewal(archive, target, key).runIfDue();
+}
+
+/** Locks the packs that a round has passed over, and that a restore has unmarked since. */
+export async function relockUnmarked(archive: Archive): Promise<void> {
+  const condemned = new Condemned(archive), unlocked = await condemned.list("unlocked");
+  const marked = unlocked.length === 0 ? new Set() : await markedPacks(condemned);
+  for (const note of unlocked.filter(({ id }) => !marked.has(id))) {
+    for (const { locks } of archive.targets.values()) {
+      for (const folder of locks === undefined ? [] : PACK_FOLDERS) {
+        for await (const object of locks!.objects(`${folder}/${note.id.slice(0, 2)}/${note.id}.`)) {
+          await object.extend(archive.clock.now() + locks!.lockMs);
+        }
+      }
+    }
+    await condemned.drop("unlocked", note);
+  }
+}
+
+/** Rounds come weeks apart, so it also looks at the labels: whoever destroys a bucket takes those too. */
+export async function lockStatus(archive: Archive, { name, locks }: Target): Promise<LockStatus> {
+  const key = await stateKeyOf(archive, name), state = key && await archive.home.get(key);
+  const suspects = [state?.tampered, state?.round?.tampered, "labels/"];
+  const findTampered = async () => {
+    for (const prefix of new Set(suspects.filter((key) => typeof key === "string"))) {
+      for await (const { key, tamperedAt } of locks!.objects(prefix)) {
+        if (tamperedAt !== null) return { key, at: tamperedAt };
+      }
+    }
+    return null;
+  };
+  // The target's own line of the status tells if it does not answer.
+  const tampered = await findTampered().catch((e) => unreadable(e) && null);
+  return { target: name, lockMs: locks!.lockMs, until: state?.until ?? null, tampered };
+}

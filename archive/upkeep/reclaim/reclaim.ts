@@ -1,0 +1,479 @@
+/**
+ * One pass of reclaiming: a plan, then merging old points, removing, repacking and condemning.
+ *
+ * Invariants:
+ * - A pack is removed when two passes, a grace apart, found it dead and nobody pardoned it between.
+ *   The second has read the sentence before it wrote its point, and that before it read the catalog.
+ * - Nothing is removed unless the clock is steady, every target is this volume's and answers, and all
+ *   kept points on all of them can be read, and every stamp and stray pack is understood.
+ * - A target that is full holds up no pack of which nothing is needed. Without the point, what it
+ *   would have referred to stays, and so does every pack that has an heir.
+ */
+
+import { EINVAL, EIO } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { type Agent, agentOf } from "../../transfer/agent.ts";
+import { nameOf } from "../../stored/copies/survey.ts";
+import { timeText } from "../../base/policy/times.ts";
+import { Chain } from "../../stored/points/chain.ts";
+import { lacking } from "../../stored/points/heads.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { merge } from "../../stored/catalog/merge.ts";
+import { isLost, readSegment } from "../../stored/catalog/objects.ts";
+import { readShelf, type Shelf, wasMerged } from "../../stored/catalog/shelf.ts";
+import {
+  DamageError,
+  isColdFailure,
+  isTargetFailure,
+  NotUnderstoodError,
+  survivable,
+} from "../../base/errors.ts";
+import { stemOf } from "../../stored/pack/editions.ts";
+import { requireSteadyClock, SKEW_MS, trustClock } from "../../stored/state/clock.ts";
+import { Condemned, type Sentence, shortGraceMs } from "../../stored/state/condemned.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { forgetLosses, lostTipsOn } from "../../stored/state/losses.ts";
+import { requireOwned } from "../../stored/state/ownership.ts";
+import type { Term } from "../../stored/state/term.ts";
+import { noteDropped } from "../../transfer/restore/dropped.ts";
+import { requireNoneDropped } from "../../stored/state/dropped.ts";
+import { isRestoreDue } from "../../stored/state/unread.ts";
+import { unlessJustFailed } from "../verify/failed_passes.ts";
+import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
+import { type Dead, type Death, type Deed, deedOf, heldBy, Judgement } from "./judge.ts";
+import { restoreLostStamps } from "../verify/lost_stamps.ts";
+import { mendIncomplete } from "../verify/mend.ts";
+import { mendCatalog } from "../verify/mend_catalog.ts";
+import { isPassTooEarly, needsWholePass } from "./need_of_pass.ts";
+import { LiveSet } from "../live_set.ts";
+import { type Keeping, keepingOf, segmentsOf } from "../../stored/points/kept.ts";
+import { markMissing, NewestCopies } from "../verify/reconcile.ts";
+import { Gate, type OnRefusal } from "./gate.ts";
+import { repack } from "./repack.ts";
+import { orderThaw } from "../../transfer/read/thaw.ts";
+import { type InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
+import { unreadableCatalog } from "../../stored/catalog/advice.ts";
+import { restamp, retag } from "../../stored/copies/stamped_files.ts";
+import { isFenceable, type Leftovers, removeSuperseded } from "./superseded.ts";
+
+export interface ReclaimOptions {
+  readonly dryRun?: boolean | undefined;
+  /** The administrator vouches for the clock. */
+  readonly trustsClock?: boolean | undefined;
+  /** Reads the whole catalog and lists all targets, even if the index sees nothing to do. */
+  readonly audits?: boolean | undefined;
+  /** The keeper's. Its passes thaw no pack and load no cartridge only to make a pack smaller. */
+  readonly term?: Term | undefined;
+}
+
+/** What a pass would do, or did. */
+export interface Reclaiming {
+  /** By target: how many points a new base replaces. */
+  readonly merge: { readonly target: string; readonly points: number }[];
+  readonly remove: Deed[];
+  /** `frees`: about, once the old pack is removed. */
+  readonly repack: (Deed & { readonly frees: number })[];
+  /** Repacked by later passes, so that this one adds little to the targets. */
+  readonly postpone: Deed[];
+  /** Dead, and removed by the first pass after `until`. */
+  readonly wait: (Deed & { readonly until: number })[];
+}
+
+const REPAIR_BATCH = 1024;
+const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
+const OLD_POINTS = "removing old restore points";
+/** Only a whole pass can end these. */
+const ALERTS = [SUBJECT, NO_ROOM, OLD_POINTS];
+const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], postpone: [], wait: [] });
+
+/** `announce` gets the plan before anything is removed. Null after a dry run. */
+export async function reclaim(
+  archive: Archive,
+  options: ReclaimOptions,
+  announce: (plan: Reclaiming) => void = () => {},
+): Promise<Reclaiming | null> {
+  using _lock = await archive.spool.lock("reclaim");
+  using live = new LiveSet(archive), inventory = new PackInventory(agentOf(archive));
+  const pass = new Pass(inventory.agent, inventory, live, options), { clock, home } = archive;
+  const { dryRun = false, audits = false } = options, at = clock.now();
+  await pass.requireReady();
+  if (!audits && !await needsWholePass(archive, dryRun)) {
+    announce(nothing());
+    return dryRun ? null : nothing();
+  }
+  const plan = await pass.plan().catch((e: unknown) => {
+    throw e instanceof NotUnderstoodError
+      ? new NotUnderstoodError(`nothing is removed: ${e.message}`)
+      : e;
+  });
+  announce(plan.told);
+  const done = dryRun ? null : await pass.perform(plan);
+  if (!dryRun) {
+    await home.set("reclaim.audit", { at, tookMs: Math.max(0, clock.now() - at) });
+    if (await home.get("reclaim.failed") !== null) await home.set("reclaim.failed", null);
+  }
+  pass.alert();
+  return done;
+}
+
+/**
+ * For the keeper, who may call it at any time. After a failure, and while an alert of the last pass
+ * stands, it stays due. If packs were postponed, it is due as soon as the old editions can go.
+ */
+export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void> {
+  const { home, clock, monitor, policy, policy: { reclaim: { everyMs } } } = archive;
+  if (everyMs === null) return ALERTS.forEach((subject) => monitor.clear(subject));
+  const audits = ALERTS.some((subject) => monitor.alerts.has(subject));
+  const now = clock.now(), resumesAt = await home.get("reclaim.resume") ?? Infinity;
+  const isDue = now >= resumesAt || Math.abs(now - (await home.get("reclaim.at") ?? 0)) >= everyMs;
+  if (!(isDue || audits) || await isPassTooEarly(archive)) return;
+  const { remove, repack, postpone } =
+    (await unlessJustFailed(archive, "reclaim.failed", () => reclaim(archive, { term, audits })))!;
+  await home.set("reclaim.resume", postpone.length > 0 ? clock.now() + shortGraceMs(policy) : null);
+  await home.set("reclaim.at", now);
+  if (remove.length + repack.length === 0) return;
+  monitor.log(`reclaiming: packs removed: ${remove.length}, repacked: ${repack.length}`);
+}
+
+interface Plan {
+  readonly told: Reclaiming;
+  readonly keepings: readonly Keeping[];
+  readonly judgement: Judgement;
+  /** Those of the judgement that this pass acts on. */
+  readonly dead: readonly Dead[];
+}
+
+class Pass {
+  readonly #now: number;
+  readonly #condemned: Condemned;
+  readonly #gate: Gate;
+  readonly #done = nothing();
+  readonly #failures: [pack: string, FsError][] = [];
+  #sentences: Sentence[] = [];
+  /** By id, of the time before this pass. */
+  #oldest = new Map<string, Sentence>();
+  #removing = new Map<string, Sentence>();
+  #unwritten: Unwritten | null = null;
+  /** Copies that are needed, and that their target has lost. */
+  #missing = 0;
+  /** The records that this pass has queued. The rest of that queue can be weeks of work. */
+  readonly #toRepair: { ino: number }[] = [];
+  /** What a target did not store. */
+  #refusal: string | null = null;
+  /** The first object of the catalog that a target did not let go. It has expired, and keeps no pack. */
+  #stuck: string | null = null;
+  readonly #onRefusal: OnRefusal = ({ message }) => void (this.#stuck ??= message);
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly inventory: PackInventory,
+    private readonly live: LiveSet,
+    private readonly options: ReclaimOptions,
+  ) {
+    this.#now = agent.clock.now();
+    this.#condemned = new Condemned(agent);
+    this.#gate = new Gate(agent, options.term);
+  }
+
+  async requireReady(): Promise<void> {
+    const { agent, options: { dryRun, trustsClock } } = this, now = this.#now;
+    await this.#gate.requireTerm();
+    if (await isRestoreDue(agent)) {
+      const why = "this volume has only a part of the archive, so nothing is removed";
+      throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);
+    }
+    requireNoneDropped(await noteDropped(agent, { dryRun }), "nothing is removed");
+    if (!trustsClock) await requireSteadyClock(agent, now);
+    else if (!dryRun) await trustClock(agent, now);
+    await this.#requireTargets();
+  }
+
+  async plan(): Promise<Plan> {
+    const { agent, inventory, live, options: { dryRun = false, term } } = this, now = this.#now;
+    this.#sentences = (await this.#condemned.list("condemned")).sort((a, b) => b.since - a.since);
+    const timely = this.#sentences.filter(({ since }) => since <= now + SKEW_MS);
+    this.#oldest = new Map(timely.map((s) => [s.id, s]));
+    this.#removing = new Map((await this.#condemned.list("removing")).map((s) => [s.id, s]));
+    const fences = this.#oldest.values().some((sentence) => this.#isFenced(sentence));
+    const unwritten = this.#unwritten = dryRun ? null : await writeOrRehearsePoint(agent, fences);
+    if (unwritten) this.#refusal = `target ${unwritten.target} did not store the restore point`;
+    const keepings = await this.#readCatalog().catch(async (e) => {
+      if (dryRun || !isLost(e)) throw e;
+      for (const name of agent.targets.keys()) await mendCatalog(agent, name);
+      return await this.#readCatalog();
+    }).catch((e) => {
+      throw unreadableCatalog(unreadable(e), !dryRun);
+    });
+    if (!dryRun) await retag(agent.volume, live.untagged);
+    for (const { file, stamp, unread } of await restoreLostStamps(agent, live.unstamped, dryRun)) {
+      if (unread !== null) {
+        const advice = "thaw the pack, or delete the file";
+        throw new FsError(EIO, `nothing is removed: ${nameOf(file)} is ${unread}: ${advice}`);
+      }
+      if (stamp !== null) live.addStamp(stamp);
+    }
+    await inventory.take([...agent.targets.keys()]);
+    // One that was unmounted meanwhile has listed nothing.
+    await this.#requireTargets();
+    if (!dryRun) await forgetLosses(agent, unwritten !== null);
+    for (const id of this.#removing.keys()) inventory.mention(id);
+    const judging = {
+      now,
+      removing: new Set(this.#removing.keys()),
+      fetchesAll: term === undefined,
+      dueAt: (pack: InventoryPack, death: Death) => this.#dueAt(pack, death),
+    };
+    const judgement = await Judgement.of(inventory, this.live, judging);
+    for (const failure of judgement.failures) this.#failures.push(failure);
+    const dead = judgement.dead.filter(({ pack, heir }) =>
+      unwritten === null || heir === null && !unwritten.stems.has(stemOf(pack))
+    );
+    const plan = { told: nothing(), keepings, judgement, dead };
+    this.#tell(plan);
+    return plan;
+  }
+
+  async #requireTargets(): Promise<void> {
+    for (const name of this.agent.targets.keys()) {
+      await requireOwned(this.agent, name).catch((e) => {
+        throw new FsError(survivable(e).errno, `nothing is removed: ${e.message}`);
+      });
+    }
+  }
+
+  async #readCatalog(): Promise<Keeping[]> {
+    const { agent } = this, { catalog } = agent.policy, shelves: Shelf[] = [];
+    for (const target of agent.targets.values()) {
+      const tip = catalog.targets.includes(target.name) && await Chain.tipOf(agent, target.name);
+      const shelf = await readShelf(target, agent.id);
+      // A target that takes no point takes no repair, and a former tip must not keep it full.
+      const former = this.#unwritten ? [] : await lostTipsOn(agent, target.name);
+      const [lost] = lacking(shelf, former.concat(tip || []));
+      if (lost !== undefined) {
+        throw shelf.unreadable.at(-1)?.error ??
+          new DamageError(`target ${target.name}: restore point ${lost} is lost`);
+      }
+      shelves.push(shelf);
+    }
+    const keepings = keepingOf(shelves, catalog, this.#now);
+    for (const keeping of keepings) {
+      try {
+        await this.live.addPoints(keeping);
+      } catch (e) {
+        if (!isLost(e) || !await wasMerged(keeping.shelf)) throw e;
+        return await this.#readCatalog();
+      }
+    }
+    return keepings;
+  }
+
+  #tell({ told, keepings, judgement, dead: all }: Plan): void {
+    for (const { pack, bytes, until } of all) {
+      if (until <= this.#now) told.remove.push({ pack, bytes });
+      else told.wait.push({ pack, bytes, until });
+    }
+    if (this.#unwritten) return;
+    for (const { shelf: { target, live }, cut, base } of keepings) {
+      if (base !== null) told.merge.push({ target: target.name, points: live.indexOf(cut!) + 1 });
+    }
+    for (const { editions: [pack], bytes } of judgement.repackings) {
+      const frees = Math.max(0, heldBy(pack) - bytes * this.inventory.namesOf(pack).length);
+      told.repack.push({ ...deedOf(pack), frees });
+    }
+    for (const deed of judgement.postponed) told.postpone.push(deed);
+  }
+
+  async #dueAt(pack: InventoryPack, { heir, mayBeYoung }: Death): Promise<number> {
+    let lockedUntil = 0;
+    for (const { target: { locks }, key } of [...pack.locations, ...pack.manifests]) {
+      if (locks !== undefined) lockedUntil = Math.max(lockedUntil, await locks.lockedUntil(key));
+    }
+    if (this.#removing.has(pack.id)) return lockedUntil;
+    const { policy } = this.agent, graceMs = heir ? shortGraceMs(policy) : policy.reclaim.graceMs;
+    const since = this.#oldest.get(pack.id)?.since ?? this.#now;
+    return Math.max(
+      lockedUntil,
+      since + graceMs + (mayBeYoung ? policy.catalog.keepMs : 0),
+      ...pack.locations.map(({ target }) => this.inventory.paidUntil(pack, target.name, since)),
+    );
+  }
+
+  async perform(plan: Plan): Promise<Reclaiming> {
+    await this.#findMissing(plan);
+    const leftovers = this.#unwritten ? [] : await this.#mergePoints(plan);
+    const dead = new Set(plan.dead.map(({ pack }) => pack).concat(leftovers.map(({ id }) => id)));
+    for (const sentence of this.#sentences) {
+      if (dead.has(sentence.id) && this.#oldest.get(sentence.id) === sentence) continue;
+      await this.#condemned.drop("condemned", sentence);
+    }
+    for (const one of leftovers) await this.#removeLeftovers(one);
+    await this.#executeAll(plan);
+    if (!this.#unwritten) await this.#tendLiving(plan);
+    await this.agent.volume.sync();
+    return this.#done;
+  }
+
+  /** The targets were listed anyway. A copy that is needed and not among them is made again. */
+  async #findMissing({ judgement, told }: Plan): Promise<void> {
+    const { inventory } = this, dead = new Set(judgement.dead.map(({ pack }) => pack));
+    const leaving = new Set(told.remove.map(({ pack }) => pack));
+    const newest = new NewestCopies(inventory, leaving);
+    for await (const packs of inventory.editions()) {
+      for (const pack of packs.filter(({ id }) => !dead.has(id))) {
+        await this.#attempt(pack.id, async () => {
+          const missing = await markMissing(inventory, pack);
+          if (missing > 0) this.#toRepair.push({ ino: pack.record!.ino });
+          this.#missing += missing;
+        });
+      }
+      newest.add(packs);
+    }
+    if (this.#failures.length === 0) await newest.renewLastStored();
+  }
+
+  async #tendLiving({ judgement }: Plan): Promise<void> {
+    const { inventory } = this, { records } = inventory.copies;
+    for (const pack of judgement.unrecorded) this.#toRepair.push(await records.add(pack.facts!));
+    await mendIncomplete(this.agent, batchesOf(this.#toRepair, REPAIR_BATCH));
+    for (const [pack, bytes] of judgement.lean) await records.setLean(pack.record!, bytes);
+    for (const { from, to } of judgement.restampings) {
+      await this.#attempt(to.id, () => restamp(inventory, from, to));
+    }
+    using phase = this.agent.monitor.begin("repacking", "pack");
+    for (const { editions } of judgement.repackings) {
+      await this.#attempt(editions[0].id, () => this.#repack(editions));
+      phase.count++;
+    }
+    for (const deed of judgement.postponed) this.#done.postpone.push(deed);
+  }
+
+  async #mergePoints({ keepings, told }: Plan): Promise<Leftovers[]> {
+    const leftovers: Leftovers[] = [];
+    for (const keeping of keepings) {
+      try {
+        leftovers.push(...await this.#mergeOn(keeping, told));
+      } catch (e) {
+        // A pass or a drain on another host may have put a later base in place of these points.
+        const { target, base: former } = keeping.shelf;
+        const { base } = isLost(e) ? await readShelf(target, this.agent.id) : {};
+        if (!base || base.key === former?.key) throw e;
+        // It may be this pass's own, and damaged.
+        for (const segment of segmentsOf(base.head)) await readSegment(target, segment);
+      }
+    }
+    return leftovers;
+  }
+
+  async #mergeOn({ shelf, cut, base }: Keeping, told: Reclaiming): Promise<Leftovers[]> {
+    await this.#gate.requireTerm();
+    await requireOwned(this.agent, shelf.target.name);
+    try {
+      if (base !== null) await merge(this.agent, shelf, cut!, base);
+    } catch (e) {
+      if (!isTargetFailure(e, "unavailable")) throw e;
+      // The points that stay for now have expired, and keep no pack.
+      await this.#requireTargets();
+      this.#refusal = `old restore points are not merged: ${survivable(e).message}`;
+      return [];
+    }
+    this.#done.merge.push(...told.merge.filter(({ target }) => target === shelf.target.name));
+    return await removeSuperseded(this.#gate, shelf.target.name, this.#onRefusal);
+  }
+
+  /** By this pass's point. The wait only spares a writer that is still at work. */
+  #isFenced({ id, since }: Sentence): boolean {
+    return isFenceable(id) && since + shortGraceMs(this.agent.policy) <= this.#now;
+  }
+
+  async #removeLeftovers({ id, name, keys }: Leftovers): Promise<void> {
+    const sentence = this.#oldest.get(id);
+    if (sentence === undefined) return await this.#condemn(id);
+    // Without a fence: a head that comes later still has expired, and counts for nothing.
+    const { reclaim: { graceMs }, catalog: { keepMs } } = this.agent.policy;
+    if (!this.#isFenced(sentence) && this.#now < sentence.since + keepMs + graceMs) return;
+    if (await this.#gate.removeFromCatalog(name, keys, this.#onRefusal)) {
+      await this.#condemned.drop("condemned", sentence);
+    }
+  }
+
+  async #executeAll(plan: Plan): Promise<void> {
+    using phase = this.agent.monitor.begin("marking and removing unused packs", "pack");
+    for (const one of plan.dead) {
+      await this.#attempt(one.pack, () => this.#execute(one));
+      phase.count++;
+    }
+  }
+
+  async #execute({ pack: id, bytes, heir, until }: Dead): Promise<void> {
+    const sentence = this.#removing.get(id) ?? this.#oldest.get(id);
+    if (sentence === undefined) await this.#condemn(id);
+    if (sentence === undefined || until > this.#now) {
+      return void this.#done.wait.push({ pack: id, bytes, until });
+    }
+    const unused = { mark: sentence, replacedBy: heir, isBegun: this.#removing.has(id) };
+    if (!await this.#gate.removeUnused(this.inventory, this.live, unused)) return;
+    this.#done.remove.push({ pack: id, bytes });
+  }
+
+  /** Not from when the pass began: it may have stood still since, and the pack be newer. */
+  #condemn(id: string): Promise<void> {
+    return this.#condemned.condemn({ id, since: Math.max(this.#now, this.agent.clock.now()) });
+  }
+
+  async #repack(editions: readonly InventoryPack[]): Promise<void> {
+    const { inventory } = this, [latest] = editions;
+    // A new edition would only add to such a target.
+    if (inventory.namesOf(latest).some((name) => this.#gate.letsNothingGo(name))) return;
+    await this.#gate.requireTerm();
+    const made = await repack(inventory, editions, this.live.contentsIn(latest.id))
+      .catch((e) => this.options.term === undefined ? orderThaw(this.agent, e) : Promise.reject(e));
+    await restamp(inventory, editions.map(({ id }) => id), made);
+    // The pass that removes them judges them anew.
+    for (const { id } of editions) await this.#condemn(id);
+    const frees = Math.max(0, heldBy(latest) - heldBy(made));
+    this.#done.repack.push({ ...deedOf(latest), frees });
+  }
+
+  /** One pack that fails holds up no other. One that has moved meanwhile is left to the next pass. */
+  async #attempt(id: string, work: () => Promise<unknown>): Promise<void> {
+    this.agent.signal.throwIfAborted();
+    const failure = await work().then(() => null, survivable);
+    if (failure === null || await this.inventory.wasDrained(id).catch(survivable) === true) return;
+    this.#failures.push([id, failure]);
+  }
+
+  #adviceForRoom(): string {
+    const { remove, wait } = this.#done, again = "run `scoutfs archive reclaim` again";
+    if (remove.length > 0) return `unused packs were removed, so ${again}`;
+    const free = `if it is full, enlarge it or move other data off it, and ${again}`;
+    if (wait.length === 0) return `no pack can go without that; ${free}`;
+    const first = wait.reduce((time, { until }) => Math.min(time, until), Infinity);
+    const time = timeText(first, this.agent.zone);
+    return `a run after ${time} removes unused packs all the same; or, ${free}`;
+  }
+
+  alert(): void {
+    const { monitor } = this.agent,
+      failures = this.#failures.filter(([, e]) => !isColdFailure(e));
+    const cold = this.#failures.filter(([, e]) => isTargetFailure(e, "cold")).length;
+    const thawing = this.#failures.length - failures.length - cold;
+    if (cold > 0) monitor.log(`cold packs that only \`scoutfs archive reclaim\` repacks: ${cold}`);
+    if (thawing > 0) {
+      monitor.log(`packs that are being thawed, for a later pass to repack: ${thawing}`);
+    }
+    // This fails the command. For the keeper it would stand long after the copies were made again.
+    if (this.#missing > 0 && this.options.term === undefined) {
+      const what = `copies of packs that were missing: ${this.#missing}`;
+      monitor.raise("missing copies", `${what}; see \`scoutfs archive status\``);
+    }
+    if (this.#stuck === null) monitor.clear(OLD_POINTS);
+    else monitor.raise(OLD_POINTS, `an old restore point stays: ${this.#stuck}`);
+    if (this.#refusal === null) monitor.clear(NO_ROOM);
+    else monitor.raise(NO_ROOM, `${this.#refusal}: ${this.#adviceForRoom()}`);
+    if (failures.length === 0) return monitor.clear(SUBJECT);
+    const [[id, { message }]] = failures,
+      more = failures.length > 1 ? ` and ${failures.length - 1} more` : "";
+    monitor.raise(SUBJECT, `cannot reclaim pack ${id}${more}: ${message}`);
+  }
+}

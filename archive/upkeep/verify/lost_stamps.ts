@@ -1,0 +1,148 @@
+/**
+ * Gives offline files their stamps back, from the catalog and the manifests. `fsck -y` can take a
+ * stamp with a damaged block; its file could then not be read, and in time its pack would be reclaimed.
+ *
+ * Invariant: a stamp is made current only for the very version that the file has. If the archive knows
+ * only earlier contents, their stamp keeps their pack for a restore, and is never staged.
+ */
+
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { type InodeRecord, inodeRecord, storedTime } from "../../stored/catalog/record.ts";
+import { isOfArchive, type Subject, subjectsOf } from "../../stored/copies/survey.ts";
+import { type Inventory, isCopyOf } from "../../transfer/history/inventory.ts";
+import { replayedInventory } from "../../transfer/history/load.ts";
+import { findSources } from "../../stored/state/sources.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { changeAll, describePresent, millisecondsOf } from "../../stored/state/inodes.ts";
+import { lacksStamp } from "../../stored/state/origin.ts";
+import { UNSTAMPED } from "../../stored/state/queues.ts";
+import { isChanging, newestStamp, type Stamp, stamping } from "../../stored/state/stamp.ts";
+
+const BATCH = 1024;
+
+/** An inode as the archive knows it. */
+interface Identity {
+  readonly era: number;
+  readonly ino: number;
+}
+
+/** What points and manifests say of the inode. */
+const statesOf = ({ history, packed }: Inventory, { era, ino }: Identity): InodeRecord[] => [
+  ...packed.versions(era, ino).map(({ record }) => record),
+  ...history.recordsOf(era, ino),
+];
+
+/** After a snapshot, or for an inode that fsck has made anew, a version number alone says nothing. */
+const isSameState = (a: InodeRecord, b: InodeRecord): boolean =>
+  a.version === b.version && a.size === b.size && `${a.mtime}` === `${b.mtime}`;
+
+/** Null if the archive has nothing of the record that the file's attributes do not name already. */
+async function findStamp(
+  inventory: Inventory,
+  era: number,
+  record: InodeRecord,
+  info: InodeInfo,
+): Promise<Stamp | null> {
+  const item = await inventory.itemOf(era, record, () => false);
+  const { record: { version, size }, pieces, wanted } = item;
+  if (!pieces?.length) return null;
+  const stamp = { dataVersion: BigInt(version), size, pieces };
+  if (wanted !== undefined || isChanging(pieces)) {
+    return newestStamp(info.xattrs) ? null : { ...stamp, dataSeq: 0 };
+  }
+  const wasNeverRemade = inventory.history.recordsOf(era, record.ino)
+    .every(({ crtime }) => `${crtime}` === `${record.crtime}`);
+  const isCopyOfState = inventory.packed.versions(era, record.ino).some((packed) =>
+    isSameState(packed.record, record) && isCopyOf(packed, { record, pieces })
+  );
+  return wasNeverRemade || isCopyOfState ? { ...stamp, dataSeq: info.dataSeq } : null;
+}
+
+/**
+ * Where else the archive may know the file. A snapshot keeps its inode numbers when it adopts the
+ * archive, and a restored file has its old path until a point has recorded its new inode.
+ */
+async function* otherIdentities(
+  inventory: Inventory,
+  present: number,
+  file: Subject,
+): AsyncIterable<Identity> {
+  const { history, packed } = inventory, crtime = `${storedTime(file.info.crtime)}`;
+  for (const era of inventory.eras.filter((era) => era <= present)) {
+    const inos = new Set<number>();
+    for (const path of file.paths) {
+      for (const { ino } of history.holders(era, path)) inos.add(ino);
+      for (const ino of await packed.inodesAt(era, path)) inos.add(ino);
+    }
+    if (era === present) inos.delete(file.info.ino);
+    else inos.add(file.info.ino);
+    for (const ino of inos) {
+      const states = statesOf(inventory, { era, ino });
+      if (states.some((state) => `${state.crtime}` === crtime)) yield { era, ino };
+    }
+  }
+}
+
+/** The stamp of the file's version, or else one of earlier contents. */
+async function findAnywhere(inventory: Inventory, present: number, file: Subject) {
+  const { info } = file, record = inodeRecord(info);
+  let earlier = await findStamp(inventory, present, record, info);
+  if (earlier?.dataSeq === info.dataSeq) return earlier;
+  for await (const identity of otherIdentities(inventory, present, file)) {
+    const state = statesOf(inventory, identity).findLast((other) =>
+      isSameState(other, record) && `${other.crtime}` === `${record.crtime}`
+    );
+    const known = state ?? { ...record, ino: identity.ino };
+    const stamp = await findStamp(inventory, identity.era, known, info);
+    if (stamp?.dataSeq === info.dataSeq && state !== undefined) return stamp;
+    if (stamp?.dataSeq === 0) earlier ??= stamp;
+  }
+  return earlier;
+}
+
+/**
+ * Looks at the inodes, and loads the catalog if some lack their stamp. Returns those, each with the
+ * stamp that it got or would get. `unread`: what the file is, if something that may have its stamp
+ * cannot be read now.
+ */
+export async function restoreLostStamps(
+  archive: Archive,
+  inos: Iterable<number>,
+  dryRun: boolean,
+): Promise<{ file: Subject; stamp: Stamp | null; unread: string | null }[]> {
+  const { volume, home } = archive, files: Subject[] = [];
+  for (const batch of batchesOf(inos, BATCH)) {
+    const infos = (await describePresent(volume, batch)).filter(lacksStamp);
+    const found = infos.length === 0 ? [] : (await subjectsOf(archive, infos)).files;
+    files.push(...found.filter((file) => !isOfArchive(file)));
+  }
+  if (files.length === 0) return [];
+  const sources = await findSources(archive);
+  using inventory = await replayedInventory({ env: archive, sources, tell() {}, mayThaw: false });
+  const written = files.reduce(
+    (time, { info }) => Math.min(time, millisecondsOf(info.mtime), millisecondsOf(info.ctime)),
+    Infinity,
+  );
+  // No pack that a point had on record before then can have these versions.
+  const before = inventory.history.points.from().filter(({ time }) => time < written);
+  await inventory.packed.loadSince(before.reduce((_, { nr }) => nr, 0));
+  const era = (await home.get("era"))!, results = [];
+  for (const file of files) {
+    const { info } = file, stamp = await findAnywhere(inventory, era, file);
+    const { packs, history, packed } = inventory;
+    const [pack] = packed.unread, isAway = !packs.isListComplete || history.hasObstacle;
+    const what = `offline without a stamp, and ${
+      pack ? `pack ${pack.id}` : "a pack"
+    } that may hold it`;
+    const unread = pack || isAway ? `${what} is cold or away` : null;
+    results.push({ file, stamp, unread: stamp?.dataSeq === info.dataSeq ? null : unread });
+    if (dryRun) continue;
+    // So that `status` knows: the stamp may have gone without a change of the inode.
+    if (!UNSTAMPED.has(info)) {
+      await changeAll(volume, [{ ino: info.ino, set: [UNSTAMPED.entry(0)] }]);
+    }
+    if (stamp !== null) await changeAll(volume, [{ ino: info.ino, ...stamping(stamp, []) }]);
+  }
+  return results;
+}

@@ -1,0 +1,121 @@
+/**
+ * Reads a random sample of files back from one target alone, as a restore would find them there, and
+ * records the result. The data is checked and thrown away.
+ *
+ * Invariant: a failure stays on record until what failed was read again, or is no longer needed.
+ */
+
+import { DamageError, isColdFailure, isTargetFailure } from "../../../base/errors.ts";
+import { readLabelling } from "../../../stored/catalog/documents.ts";
+import { Copies } from "../../../stored/copies/copies.ts";
+import { nameOf, survey } from "../../../stored/copies/survey.ts";
+import type { Archive } from "../../../stored/state/home.ts";
+import type { RehearsalFailure } from "../../../stored/state/home_values.ts";
+import {
+  lastRehearsal,
+  recordRehearsal,
+  type RehearsalStatus,
+} from "../../../stored/state/rehearsals.ts";
+import { fromCatalog, fromManifests } from "./candidates.ts";
+import { type Limits, type Read, Sample } from "./sample.ts";
+import { MOST_FAILURES, Trial } from "./trial.ts";
+
+export interface RehearsalRequest extends Limits {
+  /** Orders thaws, which are billed, and waits for them. */
+  readonly thaw: boolean;
+}
+
+const THAW_POLL_MS = 60_000;
+const MOST_PATH_CHARS = 300;
+
+/** Returns the time of the restore point that the files were found by; null if by manifests. */
+async function draw(trial: Trial, sample: Sample, files: number): Promise<number | null> {
+  const { archive, target: { name } } = trial;
+  const { archive: id } = (await readLabelling(trial.target)).label ?? {};
+  if (id !== archive.id) throw new DamageError("it has no label of this archive: is it mounted?");
+  await sample.takeFailed();
+  const retried = sample.files.size, hasCatalog = archive.policy.catalog.targets.includes(name);
+  const { point, candidates = [] } = hasCatalog ? await fromCatalog(trial, files) : {};
+  await sample.take(candidates);
+  // An earlier volume's point has other inode numbers, and leads only to files that kept theirs.
+  const taken = sample.files.size, isOwn = point?.era === await archive.home.get("era");
+  if (taken > retried && isOwn || taken >= files) return point?.time ?? null;
+  await sample.take(await fromManifests(trial, files));
+  return sample.files.size > taken ? null : point?.time ?? null;
+}
+
+/** Returns the reads that have passed. */
+async function readAll(trial: Trial, sample: Sample, request: RehearsalRequest) {
+  const { archive: { clock, monitor }, target } = trial;
+  const passed = new Set<Read>(), thawing = new Set<string>();
+  /** Returns whether the piece is to be tried again. */
+  const read = async (one: Read): Promise<boolean> => {
+    const [key] = one.keys;
+    try {
+      await trial.read(one);
+      passed.add(one);
+      monitor.done.compared.files++;
+      return false;
+    } catch (e) {
+      if (!isColdFailure(e)) throw e;
+      const waits = request.thaw && (thawing.has(key) || thawing.size < request.loads);
+      if (!waits) sample.unread.add(one.ino);
+      else if (isTargetFailure(e, "cold")) await target.thaw(key);
+      if (waits) thawing.add(key);
+      return waits;
+    }
+  };
+  for (let due = sample.reads, isFirst = true;; isFirst = false) {
+    const waiting: Read[] = [];
+    for (const one of due) {
+      const file = { ino: one.ino, offset: one.piece.offset };
+      if (await trial.attempt({ file }, () => read(one))) waiting.push(one);
+    }
+    if ((due = waiting).length === 0) return passed;
+    if (isFirst) monitor.log(`target ${target.name}: waiting for packs to thaw: ${thawing.size}`);
+    await clock.sleep(THAW_POLL_MS);
+  }
+}
+
+/** A long path keeps its end. */
+async function withPath(archive: Archive, failure: RehearsalFailure): Promise<RehearsalFailure> {
+  const [file] = failure.file ? (await survey(archive, [failure.file])).files : [];
+  if (file === undefined) return failure;
+  const chars = [...nameOf(file)], isLong = chars.length > MOST_PATH_CHARS;
+  return { ...failure, path: (isLong ? "…" : "") + chars.slice(-MOST_PATH_CHARS).join("") };
+}
+
+export async function rehearse(
+  archive: Archive,
+  name: string,
+  request: RehearsalRequest,
+): Promise<RehearsalStatus> {
+  const began = archive.clock.now(), earlier = (await lastRehearsal(archive, name))?.failures ?? [];
+  const trial = new Trial(archive, archive.targets.get(name)!, await Copies.of(archive), earlier);
+  const sample = new Sample(trial, request);
+  const drawn = await trial.attempt({}, async () => ({
+    pointTime: await draw(trial, sample, request.files),
+  }));
+  const passed = await readAll(trial, sample, request);
+  const files = [...sample.files.values()].filter(({ reads }) => reads.every((r) => passed.has(r)));
+  const isCutShort = drawn === null || trial.hasGivenUp;
+  const untried = earlier.filter(({ file, pack, segment }) =>
+    file && sample.unread.has(file.ino) || isCutShort && (file ?? pack ?? segment) !== undefined
+  );
+  const subjectOf = ({ file, pack, segment }: RehearsalFailure) =>
+    JSON.stringify([file, pack, segment]);
+  const failures = new Map([...untried, ...trial.failures].map((one) => [subjectOf(one), one]));
+  return await recordRehearsal(archive, name, {
+    at: began,
+    tookMs: archive.clock.now() - began,
+    pointTime: drawn?.pointTime ?? null,
+    files: files.length,
+    partFiles: files.filter(({ isWhole }) => !isWhole).length,
+    bytes: passed.values().reduce((sum, { piece }) => sum + piece.length, 0),
+    unreadFiles: sample.unread.size,
+    failures: await Array.fromAsync(
+      [...failures.values()].slice(-MOST_FAILURES),
+      (one) => withPath(archive, one),
+    ),
+  });
+}

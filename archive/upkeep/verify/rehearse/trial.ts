@@ -1,0 +1,110 @@
+/**
+ * One rehearsal of one target: finds and reads pieces there, and collects what fails.
+ *
+ * Invariant: every place, checksum and byte comes from that target. The volume only says what the target
+ * should have, since the rules may send a file elsewhere and reclaiming removes what is old.
+ */
+
+import type { InodeInfo } from "../../../../fs/live/volume.ts";
+import { DamageError } from "../../../base/errors.ts";
+import { firstReadable, unreadable } from "../../../base/first_readable.ts";
+import { readChecked } from "../../../base/media.ts";
+import type { Target } from "../../../base/target.ts";
+import type { Copies } from "../../../stored/copies/copies.ts";
+import {
+  type CopyLocation,
+  type ListedPack,
+  locationsOf,
+  readListedManifest,
+} from "../../../stored/copies/listing.ts";
+import type { ManifestEntry, Piece } from "../../../stored/pack/manifest.ts";
+import type { Archive } from "../../../stored/state/home.ts";
+import type { RehearsalFailure } from "../../../stored/state/home_values.ts";
+import { describePresent } from "../../../stored/state/inodes.ts";
+import { readPieceBack } from "../../../transfer/read/piece.ts";
+
+/** They are kept in the volume. A target that fails so often is not tried any further. */
+export const MOST_FAILURES = 10;
+const MOST_CHARS = 300;
+
+/** A piece in the edition of its pack that the target has, and the keys of that pack's copies. */
+export interface Located {
+  readonly piece: Piece;
+  readonly keys: readonly string[];
+}
+
+export class Trial {
+  readonly failures: RehearsalFailure[] = [];
+  readonly #locations = new Map<string, CopyLocation[]>();
+
+  constructor(
+    readonly archive: Archive,
+    readonly target: Target,
+    private readonly copies: Copies,
+    readonly earlierFailures: readonly RehearsalFailure[],
+  ) {}
+
+  get hasGivenUp(): boolean {
+    return this.failures.length >= MOST_FAILURES;
+  }
+
+  /** Returns null if `work` fails for the target's sake, or if the trial has given up. */
+  async attempt<T>(subject: Omit<RehearsalFailure, "reason">, work: () => Promise<T>) {
+    try {
+      return this.hasGivenUp ? null : await work();
+    } catch (e) {
+      const reason = unreadable(e).message.replace(`target ${this.target.name}: `, "");
+      this.failures.push({ ...subject, reason: reason.slice(0, MOST_CHARS) });
+      return null;
+    }
+  }
+
+  /** Whether the volume has a copy of the pack on record for the target, good or bad. */
+  async isExpected(pack: string): Promise<boolean> {
+    const { copies, target: { name } } = this, record = await copies.records.get(pack);
+    return copies.on(name, record) !== undefined || copies.isUnread(name, record);
+  }
+
+  /** Null for an inode that is gone. */
+  async describe(inos: readonly number[]): Promise<(InodeInfo | null)[]> {
+    const infos = await describePresent(this.archive.volume, inos);
+    const byInode = new Map(infos.map((info) => [info.ino, info]));
+    return inos.map((ino) => byInode.get(ino) ?? null);
+  }
+
+  async manifestOf(id: string): Promise<readonly ManifestEntry[]> {
+    return (await readListedManifest(await this.#listed(id), this.archive.id)).manifest.entries;
+  }
+
+  /** `current`: the pack that has the piece now. Restore points go on naming earlier editions. */
+  async locate(named: Piece, current: string): Promise<Located> {
+    const pack = await this.#listed(current);
+    const piece = named.pack === current ? named : await this.copies.editions.find(named, [pack]);
+    if (piece === null) throw new DamageError(`the manifest of pack ${current} does not list it`);
+    return { piece, keys: pack.locations.map(({ key }) => key) };
+  }
+
+  /** Reads the piece from the medium, past this host's caches, and checks it. */
+  read({ piece, keys }: Located): Promise<void> {
+    const { target, archive: { monitor, signal, hashers } } = this;
+    const check = (key: string) =>
+      readPieceBack({ target, key, piece }, hashers, (bytes) => {
+        signal.throwIfAborted();
+        monitor.done.compared.bytes += bytes;
+      });
+    return firstReadable(keys, async (key) => {
+      try {
+        await readChecked(target, key, () => check(key));
+      } catch (e) {
+        throw e instanceof DamageError ? new DamageError(`${key}: ${e.message}`) : e;
+      }
+    });
+  }
+
+  async #listed(id: string): Promise<ListedPack> {
+    const locations = this.#locations.get(id) ?? await locationsOf([this.target], id);
+    this.#locations.set(id, locations);
+    if (locations.length === 0) throw new DamageError(`pack ${id} is missing`);
+    return { id, facts: null, locations };
+  }
+}

@@ -1,0 +1,186 @@
+/**
+ * `scoutfs archive verify`: reads every copy of the packs and the catalog, and repairs what it can.
+ * The lists of packs are in the spool, so that its memory does not follow the size of the archive.
+ */
+
+import { FsError } from "../../../fs/io/errors.ts";
+import { type Agent, agentOf } from "../../transfer/agent.ts";
+import { newestPointTime } from "../../stored/points/point.ts";
+import { survivable } from "../../base/errors.ts";
+import { resultsInFlight } from "../../base/in_flight.ts";
+import { packsAtOnce } from "../../base/target.ts";
+import { newestStamp, packTag } from "../../stored/state/stamp.ts";
+import { lacksStamp } from "../../stored/state/origin.ts";
+import { restoreLostStamps } from "./lost_stamps.ts";
+import { type Finding, Mending, type Result } from "./mend.ts";
+import { inspectCatalog, mendCatalog } from "./mend_catalog.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { lossOn } from "../../stored/state/losses.ts";
+import type { PackRecord } from "../../stored/state/pack_records.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { copyQueued } from "../../transfer/copy/copy_pass.ts";
+import { requeue } from "../../transfer/copy/requeue.ts";
+import { nameOf, surveyAll, surveyTrees } from "../../stored/copies/survey.ts";
+import { reconcile, takeListable } from "./reconcile.ts";
+import { type InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
+import { type FileFinding, unreadableFinding } from "./verify_online.ts";
+import { GIVE_UP } from "../../stored/catalog/advice.ts";
+import { rescueFilesOf } from "./duplicates.ts";
+import { dependentsOf, retag } from "../../stored/copies/stamped_files.ts";
+
+export interface VerifyOptions {
+  readonly dryRun: boolean;
+  /** Inodes: only the packs of these files, and of those below these directories, are read. */
+  readonly roots?: readonly number[] | undefined;
+  /** Gets the files that had lost their stamp, or whose pack is on no target. */
+  readonly tellFile?: (finding: FileFinding) => void;
+}
+
+/** Mentions the packs that files name, and gives files back the stamps and tags that they lost. */
+async function scanFiles(inventory: PackInventory, options: VerifyOptions): Promise<void> {
+  const { agent } = inventory, { roots, dryRun, tellFile = () => {} } = options;
+  const unstamped: number[] = [], untagged: number[] = [];
+  using phase = agent.monitor.begin("finding the packs of the files", "file");
+  if (!roots) await agent.volume.sync();
+  for await (
+    const { files, above, unreadable } of roots ? surveyTrees(agent, roots) : surveyAll(agent)
+  ) {
+    phase.count += files.length;
+    // An online file that has lost its stamp has not changed, so no pass would copy it again.
+    const online = files.filter(({ info, stamp }) => stamp === null && info.offlineBlocks === 0);
+    if (!dryRun && online.length > 0) await requeue(agent, { files: online, above });
+    for (const inode of unreadable) tellFile(unreadableFinding(inode));
+    for (const { info } of files) {
+      const pieces = newestStamp(info.xattrs)?.pieces ?? [];
+      for (const { pack } of pieces) inventory.mention(pack);
+      if (pieces.some(({ pack }) => !info.xattrs.has(packTag(pack)))) untagged.push(info.ino);
+      if (lacksStamp(info)) unstamped.push(info.ino);
+    }
+  }
+  if (!dryRun) await retag(agent.volume, untagged);
+  for (const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, dryRun)) {
+    const { info } = file, isCurrent = stamp?.dataSeq === info.dataSeq;
+    for (const { pack } of stamp?.pieces ?? []) inventory.mention(pack);
+    const reason = isCurrent
+      ? "it had lost its stamp"
+      : unread !== null
+      ? `it is ${unread}`
+      : stamp !== null || newestStamp(info.xattrs) !== null
+      ? "it is offline, and only other contents have a copy: move it aside and restore it"
+      : "it is offline, and has no copy";
+    const result = isCurrent && !dryRun ? "repaired" : "damaged";
+    tellFile({ ino: info.ino, path: nameOf(file), result, reason });
+  }
+}
+
+/** For files whose pack is on none of the configured targets. */
+async function tellStranded(agent: Agent, id: string, why: string, { tellFile }: VerifyOptions) {
+  const reason = `its pack ${id} ${why}`;
+  for await (const files of dependentsOf(agent, id)) {
+    for (const file of files) {
+      tellFile?.({ ino: file.info.ino, path: nameOf(file), result: "damaged", reason });
+    }
+  }
+}
+
+/** Of a pack in use that has none. A dry run makes one up from its manifest, with the inode 0. */
+async function madeUpRecord(
+  inventory: PackInventory,
+  pack: InventoryPack,
+  failure: FsError | undefined,
+  options: VerifyOptions,
+): Promise<PackRecord | null> {
+  const facts = options.dryRun ? await inventory.learnFacts(pack).catch(survivable) : failure;
+  if (facts && !(facts instanceof FsError)) return { ...facts, ino: 0, copies: new Map() };
+  if (!options.dryRun) await copyQueued(inventory.agent, 0);
+  const why = `has no record, and ${facts?.message ?? "no target has it"}`;
+  await tellStranded(inventory.agent, pack.id, why, options);
+  return null;
+}
+
+/** With their records as they are when their turn comes. */
+async function* packsInTurn(agent: Agent, options: VerifyOptions): AsyncIterable<Mending> {
+  using inventory = new PackInventory(agent);
+  await scanFiles(inventory, options);
+  await takeListable(inventory, options.roots !== undefined);
+  const failures = options.dryRun ? null : await reconcile(inventory);
+  const amount = { files: 0, bytes: 0 };
+  for await (const editions of inventory.editions()) {
+    for (const { copies, size } of editions.flatMap(({ record }) => record ?? [])) {
+      amount.files += copies.size;
+      amount.bytes += copies.size * size;
+    }
+  }
+  agent.monitor.expected = amount;
+  for (const pack of inventory.inTapeOrder()) {
+    const copies = await Copies.of(agent);
+    const record = await copies.records.get(pack.id) ??
+      (pack.isMentioned && !pack.record &&
+        await madeUpRecord(inventory, pack, failures?.get(pack.id), options));
+    if (record) yield new Mending(agent, copies, record, { reads: true, dryRun: options.dryRun });
+  }
+}
+
+/** Reads every copy of every pack; of a cold one only the size. */
+export async function verify(
+  archive: Archive,
+  options: VerifyOptions,
+  tell: (finding: Finding) => void,
+): Promise<void> {
+  const agent = agentOf(archive), { dryRun, roots } = options, lost: Mending[] = [];
+  const report = async (mending: Mending) => {
+    const { findings, record: { id, targets } } = mending;
+    if (mending.hasNoWholeCopy) await judgeLoss(mending);
+    const why = `was made for ${targets.join(" and ")}, and no configured target has it`;
+    if (findings.length === 0) await tellStranded(agent, id, why, options);
+    findings.forEach((finding) => tell(finding));
+  };
+  // Only the reading overlaps. Two repairs could put one file into two new packs.
+  const check = async (pack: Mending) => await pack.check() ? pack : null;
+  const packs = packsInTurn(agent, options);
+  for await (const mending of resultsInFlight(packsAtOnce(agent.targets), packs, check)) {
+    if (mending === null) continue;
+    if (!dryRun && !await mending.repair({ mayThaw: true })) continue;
+    if (!dryRun && mending.hasNoWholeCopy) await copyQueued(agent, 0);
+    // Of named files, the cost must not follow the size of the archive.
+    const maySearch = !dryRun && !roots && mending.hasNoWholeCopy;
+    if (maySearch && (await mending.files()).length > 0) lost.push(mending);
+    else await report(mending);
+  }
+  if (lost.length > 0) {
+    await rescueFilesOf(agent, lost.map(({ record }) => record.id));
+    await copyQueued(agent, 0);
+  }
+  for (const mending of lost) await report(mending);
+  for (const target of roots || await newestPointTime(agent) === null ? [] : agent.targets.keys()) {
+    // A former catalog target still has its points.
+    if (!agent.policy.catalog.targets.includes(target) && !await lossOn(agent, target)) continue;
+    tell({ pack: "catalog", target, ...await verifyPoints(agent, target, dryRun) });
+  }
+  await agent.volume.sync();
+}
+
+async function verifyPoints(agent: Agent, target: string, dryRun: boolean): Promise<Result> {
+  const reason = "it was damaged or missing";
+  try {
+    const { wasWhole, loss } = await (dryRun ? inspectCatalog : mendCatalog)(agent, target);
+    if (wasWhole) return { result: "good", reason: null };
+    if (dryRun) return { result: "bad", reason: loss ?? reason };
+    if (loss === null) return { result: "repaired", reason };
+    const what = "the newest restore point is complete, but earlier ones there are not";
+    return { result: "bad", reason: `${what}: ${loss}; ${GIVE_UP}` };
+  } catch (e) {
+    return { result: "unchecked", reason: survivable(e).message };
+  }
+}
+
+async function judgeLoss(mending: Mending): Promise<void> {
+  const left = await mending.files();
+  const loss = left.length > 0
+    ? `files without another copy: ${left.length}, such as ${nameOf(left[0])}`
+    : await mending.hasHistory() && "earlier or deleted versions in it may be lost";
+  for (const finding of mending.findings) {
+    if (loss) finding.reason += `; ${loss}`;
+    else finding.result = "replaced";
+  }
+}

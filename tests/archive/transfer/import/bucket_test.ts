@@ -1,0 +1,96 @@
+/** A bucket as a source, on a server that can be made to misbehave. mount_test.ts has a real one. */
+
+import assert from "node:assert/strict";
+import { sha256Of } from "../../../../archive/stored/pack/manifest.ts";
+import { BucketListing } from "../../../../archive/stored/sources/bucket.ts";
+import { readingAhead } from "../../../../archive/stored/sources/read_ahead.ts";
+import { FaultyS3, refusal } from "../../../helpers/faulty_s3.ts";
+import { ImportRig } from "./rig.ts";
+
+/** It ignores `If-Match`, and lists two keys at a time. */
+function serve(s3: FaultyS3, objects: Map<string, Uint8Array<ArrayBuffer>>): void {
+  s3.fault = ({ op, key, query, headers }) => {
+    const etagOf = (key: string) => `"${sha256Of(objects.get(key)!)}"`;
+    if (op === "list") {
+      const keys = [...objects.keys()].filter((key) => key.startsWith(query.get("prefix")!));
+      const from = Number(query.get("continuation-token") ?? 0);
+      const contents = keys.slice(from, from + 2).map((key) =>
+        `<Contents><Key>${new URLSearchParams({ key }).toString().slice(4)}</Key>
+        <ETag>${etagOf(key)}</ETag><Size>${objects.get(key)!.length}</Size>
+        <LastModified>2020-01-01T00:00:00.250Z</LastModified></Contents>`
+      );
+      return new Response(`<Result><EncodingType>url</EncodingType>${contents.join("")}
+        <IsTruncated>${from + 2 < keys.length}</IsTruncated>
+        <NextContinuationToken>${from + 2}</NextContinuationToken></Result>`);
+    }
+    assert.equal(op, "GET", "a source is only read");
+    const name = decodeURIComponent(key), bytes = objects.get(name);
+    if (bytes === undefined) return refusal(404, "NoSuchKey");
+    const [first, last] = headers.range.match(/\d+/g)!.map(Number);
+    return new Response(bytes.subarray(first, last + 1), {
+      status: 206,
+      headers: { etag: etagOf(name), "content-range": `bytes ${first}-${last}/${bytes.length}` },
+    });
+  };
+}
+
+Deno.test("a bucket's objects are imported by any key, and only as they were listed", async () => {
+  using rig = await ImportRig.begin();
+  await using s3 = new FaultyS3();
+  const bytes = (length: number) => rig.bytes(length).slice(), odd = "d/a b+ü%41&\n";
+  const objects = new Map(
+    Object.entries({ [odd]: 200_000, changed: 9, gone: 9, "folder/": 0, "../up": 1, "a//b": 1 })
+      .map(([key, length]) => [`pre/${key}`, bytes(length)]),
+  ).set("prefix/other", bytes(1));
+  serve(s3, objects);
+  rig.sh("echo key:secret >keys");
+  const open = (prefix: string) => {
+    const address = { s3: `${s3.endpoint}/b/${prefix}`, credentials: `${rig.place.dir}/keys` };
+    return BucketListing.open(address, rig.env(), 0o027);
+  };
+  await assert.rejects(open("pr"), /no object's key begins with this/);
+  const problems = await rig.import(await open("pre"));
+  assert.deepEqual(problems.map((line) => /pre\/(.*): its key is no path/.exec(line)![1]), [
+    "../up",
+    "a//b",
+  ]);
+  assert.ok(!s3.ops.includes("GET"));
+  const paths = ["in", "in/changed", "in/d", `in/${odd}`, "in/folder", "in/gone"];
+  assert.deepEqual([...rig.disk.tree().keys()].sort(), paths);
+  const { mode, mtime, ino } = rig.disk.get(rig.ino(`in/${odd}`));
+  assert.deepEqual([mode, mtime], [0o100640, { sec: 1577836800, nsec: 25e7 }]);
+
+  s3.fault = () => refusal(403, "AccessDenied");
+  assert.match(await rig.once(), /^imported files wait: source: cannot read .*AccessDenied[^\n]*$/);
+  serve(s3, objects.set("pre/changed", bytes(9)));
+  objects.delete("pre/gone");
+  const outcomes = await rig.copy();
+  assert.match(outcomes, /in\/changed failed: its source .*pre\/changed has changed/);
+  assert.match(outcomes, /in\/gone failed: its source .*pre\/gone is gone/);
+  s3.fault = () => refusal(404, "NoSuchBucket");
+  await rig.stage();
+  assert.deepEqual(rig.disk.read(ino), objects.get(`pre/${odd}`));
+});
+
+Deno.test("a reader who goes on has requests ahead, and no byte is fetched twice for it", async () => {
+  const data = Uint8Array.from({ length: 995 }, (_, i) => i % 251), asked: number[] = [];
+  const read = readingAhead(data.length, (into, offset) => {
+    asked.push(offset);
+    return Promise.resolve(into.set(data.subarray(offset, offset + into.length)));
+  });
+  const readAt = async (offset: number, length: number) => {
+    const into = new Uint8Array(Math.min(length, data.length - offset));
+    await read(into, offset);
+    assert.deepEqual(into, data.subarray(offset, offset + length));
+  };
+  for (const offset of [500, 20, 700]) await readAt(offset, 10);
+  assert.deepEqual(asked.splice(0), [500, 20, 700]);
+  for (let offset = 0; offset < data.length; offset += 10) {
+    await readAt(offset, 10);
+    if (offset === 500) assert.equal(asked.at(-1), 560);
+  }
+  assert.equal(asked.length, 100);
+  for (const [offset, length] of [[0, 10], [10, 10], [20, 7], [27, 10], [37, 10]]) {
+    await readAt(offset, length);
+  }
+});

@@ -1,0 +1,90 @@
+/** Lists of paths and of checksums, as other systems and programs write them. */
+
+import assert from "node:assert/strict";
+import { withListed } from "../../../../cli/archive/path_list.ts";
+import { Place } from "../export/place.ts";
+import { ImportRig } from "./rig.ts";
+
+const NFC = "caf\u00e9", NFD = "cafe\u0301";
+
+Deno.test("a list of paths gives the same paths in any encoding, line end and spelling", async () => {
+  using place = new Place(), back = new DisposableStack();
+  back.adopt(Deno.cwd(), Deno.chdir);
+  Deno.chdir(place.dir);
+  place.sh(`mkdir -p d/${NFC}; touch d/${NFC}/${NFD} '#kept' 'a\\b' d/x é\u0301 e\u0301\u0301`);
+  const listed = (
+    script: string,
+  ) => (place.sh(`${script} >list`), withListed([], { filesFrom: "list" }));
+  const lines = `printf '# note\\n\\n.\\\\d\\\\x\\n  \\n"d/${NFD}/${NFD}"\\n#kept\\na\\\\b'`;
+  const marked = (encoding: string) => `(printf '\\ufeff'; cat) | iconv -f UTF-8 -t ${encoding}`;
+  for (
+    const filter of [
+      "cat",
+      "sed 's/$/\\r/'",
+      "tr '\\n' '\\r'",
+      ...["UTF-8", "UTF-16LE", "UTF-16BE"].map(marked),
+    ]
+  ) {
+    assert.deepEqual(await listed(`${lines} | ${filter}`), [
+      "./d/x",
+      `d/${NFC}/${NFD}`,
+      "#kept",
+      "a\\b",
+    ], filter);
+  }
+  assert.deepEqual(await listed("printf '# x\\0d\\\\x\\r\\0.\\0'"), ["# x", "d\\x\r", "."]);
+  const refused = {
+    "echo ./d | iconv -t UTF-16LE": /seems to be UTF-16 without a mark/,
+    "echo ./папка/отчёты/файл | iconv -f UTF-8 -t UTF-16LE": /without a mark/,
+    "echo ./папка/отчёты/файл | iconv -f UTF-8 -t UTF-16BE": /without a mark/,
+    "echo .папка/отчёты/файл | iconv -f UTF-8 -t UTF-16BE": /without a mark/,
+    "echo ./d | iconv -t UTF-32": /it is utf-32/,
+    "echo ./d | iconv -t UTF-16 | head -c 7": /no sound utf-16le/,
+    [`echo '"é\u0301"'`]: /list:1: .* can mean 2 different files/,
+  };
+  for (const [script, why] of Object.entries(refused)) await assert.rejects(listed(script), why);
+});
+
+Deno.test("lists of b2sum, hashdeep, PowerShell and `-z` check their files", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(
+    `mkdir -p src/d; cd src; echo good >'d/a,b'; echo good >d/rotten; b2sum d/* >../b2; b2sum --tag d/* >../tag
+    sha256sum -z d/* >../zero; md5sum d/* | tr / '\\\\' | sed 's/$/\\r/' | iconv -t UTF-16 >../windows
+    (printf '%%%%%%%% HASHDEEP-1.0\\n%%%%%%%% size,md5,tiger,filename\\n## Invoked from: /\\n'
+      md5sum $PWD/d/* | sed 's/^/5,/; s/  /,00,/') >../hashdeep; echo evil >d/rotten`,
+  );
+  const lists = ["b2", "hashdeep", "tag", "windows", "zero"];
+  for (const to of lists) {
+    assert.deepEqual(
+      [await rig.import("src", { to, lists: [to] }), rig.counts.unchecked],
+      [[], 0],
+      to,
+    );
+  }
+  const failed = (await rig.copy()).split("\n").filter((line) => line.includes("failed"));
+  assert.deepEqual(failed.map((line) => line.split(" ")[0]), lists.map((to) => `${to}/d/rotten`));
+  await rig.import("src", { to: "b2" });
+  assert.match(await rig.stage(), /b2\/d\/rotten failed/);
+  await rig.import("src", { to: "b2", dropsChecksums: true });
+  assert.match(await rig.stage(), /b2\/d\/rotten done/);
+});
+
+Deno.test("a list of an unknown algorithm is refused before anything is made", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir src; cd src; echo x >f; b2sum -l 256 f >../short; b2sum -l 256 --tag f >../tag");
+  await assert.rejects(rig.import("src", { lists: ["short"] }), /short: .* another algorithm/);
+  await assert.rejects(rig.import("src", { lists: ["tag"] }), /tag:1: no known algorithm/);
+  assert.equal(rig.disk.tree().size, 0);
+});
+
+Deno.test("a bag's manifest is read in the encoding that the bag declares", async () => {
+  using rig = await ImportRig.begin();
+  for (const to of ["UTF-16BE", "windows-1252"]) {
+    rig.sh(
+      `mkdir -p ${to}/data; cd ${to}; echo x >data/${NFD}; echo 'Tag-File-Character-Encoding: ${to}' >bagit.txt
+      sha1sum data/* | sed 's/${NFD}/${NFC}/' | iconv -f UTF-8 -t ${to} >manifest-sha1.txt`,
+    );
+    assert.deepEqual(await rig.import(to, { to }), []);
+  }
+  assert.equal(await rig.once(), "");
+});

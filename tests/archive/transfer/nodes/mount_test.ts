@@ -1,0 +1,23 @@
+/** What the model of a volume takes for granted of agents, on a real mount. */
+
+import { adminTest } from "../../../helpers/admin.ts";
+
+adminTest(
+  "the gateway's flag stages a file; status knows the keeper; tapes are one host's",
+  String.raw`. '${new URL("../../../cli/archive.sh", import.meta.url).pathname}'
+  flags() { getfattr --absolute-names --only-values -n scoutfs.hide.sam_flags $MNT/f; }
+  configure nas; echo 'sam_flags = true' >>$TOML; archive init
+  cp original $MNT/f; archive release --wait $MNT/f
+  start_agent; setfattr -n scoutfs.hide.sam_flags -v 9 $MNT/f
+  eventually '[ $(flags) = 8 ]'; is_online $MNT/f; cmp original $MNT/f
+  has "$(archive status)" "keeper +$HOSTNAME, pid $agent"
+  kill -9 $agent; wait $agent || true
+  eventually 'archive status | grep -Eq "^keeper +none: no agent runs"'
+
+  printf '%s\n' 'keeper = "far"' "target.lto = { drives = ['$PWD/none'], records = '$PWD/db' }" >>$TOML
+  has "$(archive status)" 'target lto +see on far'
+  refused 'only the host far uses its tapes' scoutfs archive tape list -c $TOML
+  sed -i 's/"far"/["far", "near"]/' $TOML
+  refused 'name only the host that has the tapes of lto' archive run
+  test ! -e db; down`,
+);
