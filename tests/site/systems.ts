@@ -11,6 +11,7 @@ export const HOME = "/var/tmp/scoutfs-site";
 const ROOT = new URL("../..", import.meta.url).pathname;
 const PACKAGES = [
   "systemd,systemd-sysv,dbus,iproute2,procps,libisal2,plocate,nfs-kernel-server,udev,kmod",
+  "needrestart,iputils-ping",
   // For the campaign's users and administrator.
   "python3,rsync,git,sqlite3,logrotate,samba,smbclient,age",
 ].join();
