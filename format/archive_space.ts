@@ -1,6 +1,6 @@
 /**
- * What the keeper and the mounts tell each other about a data device that fills up: JSON in two kinds
- * of attribute of the archive's file `state` (docs/spec/archive-format.md). Sizes are bytes.
+ * What the keeper and the mounts tell each other about a data device that fills up: JSON in
+ * attributes of the archive's file `state` (docs/spec/archive-format.md). Sizes are bytes.
  */
 
 import { LOCAL_PREFIX } from "./archive_names.ts";
@@ -9,6 +9,11 @@ import { LOCAL_PREFIX } from "./archive_names.ts";
 export const FORECAST_XATTR = `${LOCAL_PREFIX}space`;
 /** A mount's attribute goes on with its rid. */
 export const WRITERS_PREFIX = `${LOCAL_PREFIX}writers.`;
+/** The same of its report on long waits for offline data, which has the fields of a `WriterReport`. */
+export const WAITERS_PREFIX = `${LOCAL_PREFIX}waiters.`;
+
+/** Of `slowBelow`, the last share is for small saves. */
+export const SMALL_SHARE = 1 / 8;
 
 /** A mount whose writers are held back writes its report at least this often. */
 export const REPORT_EVERY_MS = 1000;
@@ -29,6 +34,19 @@ export interface SpaceForecast {
   readonly stalledMs: number;
   /** That time counts from the failure of a target. */
   readonly isOutage?: boolean;
+  /** The room that the longest wait needs. Smaller bulk writes must not take it before it is there. */
+  readonly needs?: number | undefined;
+  /** Too little can be freed to keep any room for small saves, so all writes share it in their order. */
+  readonly isLastRoom?: boolean | undefined;
+  /** The inode whose writer is to fail first, since the others may get its space afterwards. */
+  readonly refuseFirst?: number | undefined;
+  readonly backlog?: Backlog | undefined;
+}
+
+/** The files whose copying can end a wait: those up to this data_seq, and later ones above that size. */
+export interface Backlog {
+  readonly seq: number;
+  readonly leastBytes: number;
 }
 
 export interface WriterReport {
@@ -38,6 +56,8 @@ export interface WriterReport {
   /** Writes that wait now, and the longest of these waits. */
   readonly waiting: number;
   readonly waitedMs: number;
+  /** The room beside the reserve that the oldest bulk write waits for. */
+  readonly needs?: number | undefined;
   /** Inodes that are still being written. */
   readonly files: readonly number[];
 }
@@ -63,8 +83,8 @@ export function parseForecast(text: string): SpaceForecast | null {
 
 /** Null if it is malformed. */
 export function parseWriterReport(text: string): WriterReport | null {
-  const all = objectOf(text), { host, at, waiting, waitedMs, files } = all;
+  const all = objectOf(text), { host, at, waiting, waitedMs, files, needs = 0 } = all;
   const isValid = typeof host === "string" && Array.isArray(files) &&
-    [at, waiting, waitedMs, ...files].every(isCount);
+    [at, waiting, waitedMs, needs, ...files].every(isCount);
   return isValid ? all as unknown as WriterReport : null;
 }

@@ -3,6 +3,7 @@
  * background besides them.
  */
 
+import { WAITERS_PREFIX } from "../format/archive_space.ts";
 import { ROOT_INO } from "../format/constants.ts";
 import { ENOLINK } from "../format/errno.ts";
 import { LOCK_READ } from "../format/wire.ts";
@@ -10,6 +11,7 @@ import { Compaction } from "./background/compaction.ts";
 import { Orphans } from "./background/deletions.ts";
 import { Merging } from "./background/merging.ts";
 import { WorkBench } from "./background/server_work.ts";
+import { WaiterReport } from "./background/waiter_report.ts";
 import { Fs, type FsParts } from "./engine/fs.ts";
 import { CorruptError, errnoError } from "./io/errors.ts";
 import { findInode } from "./ops/inode.ts";
@@ -22,6 +24,7 @@ const MERGE_DELAY_MS = 200;
 export class MountedFs extends Fs {
   readonly orphans: Orphans;
   readonly throttle: WriteThrottle;
+  readonly #waiterReport: WaiterReport;
   readonly #bench: WorkBench;
   readonly merging: Merging;
   readonly compaction: Compaction;
@@ -32,7 +35,10 @@ export class MountedFs extends Fs {
     this.merging = new Merging(this.#bench);
     this.compaction = new Compaction(this.#bench);
     this.orphans = new Orphans(this);
-    this.throttle = new WriteThrottle(spaceSource(this, parts.host ?? "localhost"), this.waiters);
+    const { host = "localhost" } = parts;
+    this.throttle = new WriteThrottle(spaceSource(this, host), this.waiters);
+    const { report } = spaceSource(this, host, WAITERS_PREFIX);
+    this.#waiterReport = new WaiterReport(this.clock, this.waiters, report);
     this.trans.onNewLogTree = () => this.merging.start(MERGE_DELAY_MS);
     this.trans.onNoSpace(() => this.orphans.makeSpace());
   }
@@ -61,7 +67,13 @@ export class MountedFs extends Fs {
     this.fileLocks.freeAll();
     await this.deferred.applied;
     await this.beforeStop();
-    const background = [this.orphans, this.merging, this.compaction, this.throttle];
+    const background = [
+      this.orphans,
+      this.merging,
+      this.compaction,
+      this.throttle,
+      this.#waiterReport,
+    ];
     await Promise.all(background.map((work) => work.stop()));
     this.locks.fail(errnoError(ENOLINK));
     await this.trans.close();

@@ -1,105 +1,51 @@
 /**
  * The agent: staging, releasing, copying and the catalog, each a job of its own, so that a slow
- * target holds up no reader. A step that fails raises an alert and is tried again.
+ * target holds up no reader. A job that fails raises an alert and is tried again.
  *
  * Every agent stages for its node and takes jobs. One at a time is also the keeper, and does the rest.
  */
 
+import { NOTHING_DONE } from "../base/job_result.ts";
+import { SHARE } from "../base/pauses.ts";
 import { type Agent, agentOf } from "../transfer/agent.ts";
 import { type Identity, LOOK_MS, Member } from "../transfer/nodes/member.ts";
 import { Mover } from "../transfer/copy/mover.ts";
 import { Relay } from "../transfer/nodes/relay.ts";
-import { followPoints } from "../stored/points/indexing.ts";
 import type { Archive } from "../stored/state/home.ts";
 import { DeposedError, type Term } from "../stored/state/term.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
-import { catchUp, copyPass, copyQueued } from "../transfer/copy/copy_pass.ts";
-import { tendTapes } from "../stored/copies/destinations.ts";
-import { releasePass } from "../transfer/space/release.ts";
 import { RequestService, STEP_MS } from "../service/requests/service.ts";
-import { StageQueue } from "../transfer/stage/queue.ts";
 import { Stager } from "../transfer/stage/stager.ts";
 import { inBackground } from "./background.ts";
+import { attempt, chore, CHORES_MS, type Job } from "./job.ts";
 import { judging } from "./judging.ts";
 import type { ArchiveVerdict } from "../service/status/verdict.ts";
 import { FailureLog } from "../transfer/nodes/failure_log.ts";
-import { Reporter, SERVING_STEP } from "./reporter.ts";
-import { keep } from "./keeper.ts";
-import {
-  attempt,
-  CHORES_MS,
-  countQuotas,
-  extendLocks,
-  follow,
-  lookForDropped,
-  lookForWeakPacks,
-  mend,
-  point,
-  recordGrowth,
-  step,
-  tendPins,
-  watchFiles,
-  watchPoints,
-} from "./steps.ts";
-import { type Job, Jobs } from "./jobs.ts";
-import { applyChangedRules } from "../transfer/copy/changed_rules.ts";
-import { storeConfiguration } from "../stored/state/configurations.ts";
+import { Reporter } from "./reporter.ts";
+import { keep, keepOnce } from "./keeper.ts";
+import { Scheduler } from "./scheduler.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
-const REQUESTS_JOB = "stage requests";
+
+const servingRequests = (run: Job["run"]): Job => ({
+  name: "stage requests",
+  run,
+  pace: { everyMs: STEP_MS },
+});
+
+const endless = (name: string, work: () => Promise<unknown>): Job => (
+  { name, run: chore(work), pace: { everyMs: 0, share: { failed: SHARE.all } }, isEndless: true }
+);
 
 /**
  * Copies all that is due, keeps to the watermarks and writes a catalog point. What went wrong stands in
  * the monitor's alerts. `hasUnsettled`: files are left that changed less than `settle` ago.
  */
 export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean }> {
-  const agent = agentOf(archive),
-    release = () => attempt(agent, "releasing", () => releasePass(agent));
-  await lookForDropped.run(agent);
-  await catchUp(agent);
-  while (await attempt(agent, "applying changed rules", () => applyChangedRules(agent)));
-  await lookForWeakPacks.run(agent);
-  await mend(agent);
-  let extended = agent.monitor.extendedPacks;
-  /** Returns whether packs have got further targets since the last call. */
-  const copyExtended = async () => {
-    if (extended === agent.monitor.extendedPacks) return false;
-    extended = agent.monitor.extendedPacks;
-    await mend(agent);
-    return true;
-  };
-  await tendPins(agent);
-  const options = { settleMs: await release() ? 0 : agent.policy.settleMs, retriesAll: true };
-  const hasUnsettled = await attempt(agent, "copying", () => copyPass(agent, options)) ?? false;
-  await copyExtended();
-  const isStuck = await release() ?? false;
-  const stager = new Stager(agent);
-  await attempt(agent, REQUESTS_JOB, () => new RequestService(agent, stager).serveOnce());
-  await attempt(agent, "requests", () => new StageQueue(agent, stager).serve());
-  await stager.flush();
-  await catchUp(agent);
-  // It changes the records of new packs, which would otherwise be in the next point once more.
-  await follow(agent, { isThorough: true });
-  await point(agent);
-  // Its walk has found the files that came under other rules.
-  const { copied } = agent.monitor.done, before = copied.files;
-  await attempt(agent, "copying renamed files", () => copyQueued(agent, 0));
-  if (await copyExtended() || copied.files > before) {
-    await catchUp(agent);
-    await follow(agent);
-    await point(agent);
-  }
-  await attempt(agent, "storing the configuration", () => storeConfiguration(agent));
-  await extendLocks(agent);
-  await watchPoints(agent);
-  await followPoints(agent);
-  await watchFiles(agent);
-  await countQuotas(agent, isStuck);
-  await recordGrowth(agent);
-  await agent.volume.sync();
-  await tendTapes(agent, { now: true });
-  return { hasUnsettled };
+  const agent = agentOf(archive), stager = new Stager(agent);
+  const requests = servingRequests(chore(() => new RequestService(agent, stager).serveOnce()));
+  return { hasUnsettled: await keepOnce(agent, stager, requests) };
 }
 
 export interface AgentOptions extends Partial<Identity> {
@@ -123,17 +69,21 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
   const failures = options.failures ??
     new FailureLog(agent.monitor, agent.clock.now, { host, pid });
   const { onVerdict, wantsVerdict = () => true } = options, isKeeper = () => member.term !== null;
-  const jobs = new Jobs([
-    { ...step(SERVING_STEP, () => stager.serveWaiters()), pauseMs: 0, retryMs: 0 },
-    { ...step("asking the keeper", () => relay.step()), pauseMs: 0 },
-    { ...step(REQUESTS_JOB, () => requests.step(member.servesRequests)), pauseMs: STEP_MS },
-    { name: "asking targets", run: (agent) => recheckTargets(agent, member), pauseMs: CHORES_MS },
-    { name: "keeping", run: () => keepWhenDue(agent, member, stager, options), pauseMs: 0 },
+  const scheduler = new Scheduler([
+    endless("listing waiters", () => stager.serveWaiters()),
+    { name: "asking the keeper", run: chore(() => relay.step()), pace: { everyMs: 0 } },
+    servingRequests(chore(() => requests.step(member.servesRequests))),
+    {
+      name: "asking targets",
+      run: chore((agent) => recheckTargets(agent, member)),
+      pace: { everyMs: CHORES_MS },
+    },
+    endless("keeping", () => keepWhenDue(agent, member, stager, options)),
     ...stageOnly ? [] : [takingJobs(member)],
     ...new Reporter({ host, pid, id: member.id }, stager, failures).jobs,
     ...onVerdict ? [judging(host, isKeeper, wantsVerdict, onVerdict)] : [],
   ]);
-  await jobs.run(agent, stop);
+  await scheduler.run(agent, stop);
   // The mount can be gone.
   await Promise.allSettled([failures.write(agent)]);
   throw agent.signal.reason;
@@ -149,18 +99,17 @@ function endedBy<T extends Archive>(archive: T, end: AbortSignal): T {
 const takingJobs = (member: Member): Job => ({
   name: "jobs",
   async run(agent) {
-    const work = () => new Mover(inBackground(agent), member).work();
-    return !member.hasMovers || await attempt(agent, "jobs", work) || null;
+    const isBlocked = member.hasMovers && !await new Mover(inBackground(agent), member).work();
+    return { ...NOTHING_DONE, leastPauseMs: isBlocked ? MOVER_REST_MS : 0 };
   },
-  pauseMs: 0,
-  retryMs: MOVER_REST_MS,
+  pace: { everyMs: 0, retryMs: MOVER_REST_MS, share: { failed: SHARE.all } },
 });
 
 /** The keeper looks at all targets anyway; other agents at those that failed them. */
 async function recheckTargets({ targets, monitor, destinations }: Agent, member: Member) {
   for (const [name, target] of member.term === null ? targets : []) {
-    if (target instanceof ElsewhereTarget) monitor.alerts.delete(`target ${name}`);
-    else if (monitor.alerts.has(`target ${name}`)) await destinations.reach(name);
+    if (target instanceof ElsewhereTarget) monitor.drop(`target ${name}`);
+    else if (destinations.isFailing(name)) await destinations.reach(name);
   }
 }
 
@@ -173,7 +122,7 @@ async function keepWhenDue(agent: Agent, member: Member, stager: Stager, options
     const done = keep(inBackground(endedBy(agent, end.signal)), stager, member, term, end).then(
       () => {
         // What only a keeper could clear.
-        agent.monitor.alerts.clear();
+        agent.monitor.dropAll();
         options.onKeeping?.(false);
         if (!(end.signal.reason instanceof DeposedError)) return;
         member.depose();

@@ -16,10 +16,10 @@ const FRESH_MS = 250;
 /** Enough to learn of a new waiter. */
 const LOOK_MS = 4;
 
-async function giveWay({ clock, monitor }: ArchiveEnv): Promise<void> {
-  const since = monitor.newestWaiterAt;
+async function giveWay({ clock, progress }: ArchiveEnv): Promise<void> {
+  const since = progress.newestWaiterAt;
   if (since === null) return;
-  while (monitor.newestWaiterAt === since && Math.abs(clock.now() - since) < FRESH_MS) {
+  while (progress.newestWaiterAt === since && Math.abs(clock.now() - since) < FRESH_MS) {
     await clock.sleep(LOOK_MS);
   }
 }

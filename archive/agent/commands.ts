@@ -4,6 +4,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
+import { BACKOFF, backoff } from "../base/pauses.ts";
 import { type Agent, agentOf } from "../transfer/agent.ts";
 import { mendPacksOf } from "../upkeep/verify/mend.ts";
 import type { Archive } from "../stored/state/home.ts";
@@ -23,11 +24,8 @@ import {
   unreadableOutcome,
 } from "../stored/copies/survey.ts";
 import { safetyOf } from "../stored/copies/safety.ts";
-import { noteApplied, rulesKey } from "../transfer/copy/changed_rules.ts";
+import { beginFullScan, endScan } from "../transfer/copy/changed_rules.ts";
 import { FsError } from "../../fs/io/errors.ts";
-
-const FIRST_PAUSE_MS = 500;
-const MAX_PAUSE_MS = 30_000;
 
 export interface CommandOptions {
   /** Goes on until no file is left for `later`. */
@@ -59,35 +57,38 @@ async function inRounds(
   tell: Tell,
   round: (tell: Tell) => Promise<void>,
 ): Promise<void> {
-  for (let pause = FIRST_PAUSE_MS;; pause = Math.min(2 * pause, MAX_PAUSE_MS)) {
+  for (let rounds = 1;; rounds++) {
     let later = 0;
     await round((result) => {
       if (result.result !== "later" || !wait) return tell(result);
       if (dryRun) return tell({ ...result, result: "done", reason: null });
-      const isFirst = ++later === 1 && pause === FIRST_PAUSE_MS;
+      const isFirst = ++later === 1 && rounds === 1;
       if (isFirst) monitor.log(`waiting for ${result.path}: ${result.reason}`);
     });
     await volume.sync();
     if (later === 0) break;
-    await clock.sleep(pause);
+    await clock.sleep(backoff(BACKOFF.waitingFiles, rounds));
   }
   if (!wait) return;
   // No file waits for these targets any more, though an agent may have done the work in our place.
-  for (const name of targets.keys()) monitor.alerts.delete(`target ${name}`);
+  for (const name of targets.keys()) monitor.drop(`target ${name}`);
 }
 
 /** `blocksOf`: the work that a file means, for the progress line. */
 const command =
   (blocksOf: (file: Subject) => number, round: Command<Agent>): Command =>
   async (archive, roots, options, tell) => {
-    const agent = agentOf(archive), { monitor } = agent, expected = { files: 0, bytes: 0 };
-    for await (const files of filesOf(agent, monitor.showsProgress ? roots : [])) {
-      for (const file of files.filter((file) => blocksOf(file) > 0)) {
-        expected.files++;
-        expected.bytes += Math.min(file.info.size, blocksOf(file) * SM_SIZE);
+    const agent = agentOf(archive);
+    await agent.monitor.expect(async () => {
+      const expected = { files: 0, bytes: 0 };
+      for await (const files of filesOf(agent, roots)) {
+        for (const file of files.filter((file) => blocksOf(file) > 0)) {
+          expected.files++;
+          expected.bytes += Math.min(file.info.size, blocksOf(file) * SM_SIZE);
+        }
       }
-    }
-    monitor.expected = expected;
+      return expected;
+    });
     await inRounds(agent, options, tell, async (tell) => {
       const later: number[] = [];
       await round(agent, roots, options, (result) => {
@@ -101,13 +102,13 @@ const command =
 async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Promise<void> {
   await catchUp(agent);
   await mendPacksOf(agent, filesOf(agent, roots));
-  const committedSeq = await agent.volume.committedSeq(), extended = agent.monitor.extendedPacks;
+  const committedSeq = await agent.volume.committedSeq();
   await using copier = new Copier(agent, tell);
   for await (const files of filesOf(agent, roots, tell)) {
     await copier.add(files, await Copies.of(agent), committedSeq);
   }
   await copier.packs.finish();
-  if (agent.monitor.extendedPacks > extended) await mendPacksOf(agent, filesOf(agent, roots));
+  if (copier.hasExtendedPacks) await mendPacksOf(agent, filesOf(agent, roots));
 }
 
 /** The files that have a stamp but not yet all of their copies. */
@@ -175,7 +176,7 @@ export const stageFiles: Command = async (archive, roots, options, tell) => {
 /** Applies the rules to all files, whatever that costs, and tells of those that the agent is to copy. */
 export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, tell: Tell) {
   if (!dryRun) await catchUp(archive);
-  const key = await rulesKey(archive);
+  const scan = dryRun ? null : await beginFullScan(archive);
   let refusal: FsError | undefined;
   for await (const { unreadable, ...found } of surveyAll(archive)) {
     for (const inode of unreadable) tell(unreadableOutcome(inode));
@@ -183,7 +184,7 @@ export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, 
     for (const file of queued) tell(outcome(file, "done"));
     if (!dryRun && refusal === undefined) refusal = await thawForCopying(archive, found.files);
   }
-  if (!dryRun) await noteApplied(archive, key);
+  if (scan !== null) await endScan(archive, scan);
   await archive.volume.sync();
   if (refusal !== undefined) throw refusal;
 }

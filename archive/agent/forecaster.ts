@@ -8,7 +8,13 @@
  * - No search begins before the refusal of the last one is in the volume.
  */
 
-import { REPORT_EVERY_MS, type SpaceForecast } from "../../format/archive_space.ts";
+import {
+  REPORT_EVERY_MS,
+  type SpaceForecast,
+  type WriterReport,
+} from "../../format/archive_space.ts";
+import { SM_SIZE } from "../../format/constants.ts";
+import { describeReadable } from "../stored/state/inodes.ts";
 import type { Agent } from "../transfer/agent.ts";
 import { copyCursor } from "../transfer/copy/cursor.ts";
 import type { Member } from "../transfer/nodes/member.ts";
@@ -19,12 +25,14 @@ import { awaitCommits } from "../stored/state/barrier.ts";
 import { FOREVER, RELEASABLE, TO_COPY } from "../stored/state/queues.ts";
 import {
   filesBeingWritten,
+  isFresh,
   readSpaceState,
   removeReports,
   type SpaceState,
   writeForecast,
 } from "../stored/state/space.ts";
-import { freeReserved } from "./steps.ts";
+import { Blockade } from "./blockade.ts";
+import { freeReserved } from "./space_jobs.ts";
 
 export const BEAT_MS = 500;
 /** It outlasts a restart of the agent. */
@@ -50,17 +58,27 @@ async function areReportsRenewed(agent: Agent): Promise<boolean> {
   return false;
 }
 
+/** The file that holds most of the device, if that is more than `leastBytes`. */
+async function largestOf({ volume }: Agent, inos: ReadonlySet<number>, leastBytes: number) {
+  return (await describeReadable(volume, [...inos]))
+    .filter(({ onlineBlocks }) => onlineBlocks * SM_SIZE > leastBytes)
+    .sort((a, b) => b.onlineBlocks - a.onlineBlocks).at(0)?.ino;
+}
+
 export class Forecaster {
   /** The last one in the volume. */
   #written: SpaceForecast | null = null;
   #beatAt: number | null = null;
   /** By report: its time, and for how long that has stood. */
   #silences = new Map<string, { at: number; ms: number }>();
-  #copied = { read: 0, stamped: 0 };
+  #longestWaitMs = 0;
+  readonly #blockade = new Blockade();
+  #stepsTowardRoom = 0;
   #uncopiedMs = 0;
   #stall = { ms: 0, isOutage: false };
   #hasFoundNothing = false;
   #isRefusalDue = false;
+  #refuseFirst: number | undefined;
   /** Holding room for a reader was in vain, and is not tried again for the same lack. */
   #vainLack = 0;
   /** The count at the last beat, and whether it had grown since the one before. */
@@ -73,39 +91,49 @@ export class Forecaster {
     const { volume, clock, policy } = agent, now = clock.now();
     const ms = Math.min(Math.abs(now - (this.#beatAt ?? now)), MOST_BEAT_MS);
     const state = await readSpaceState(agent), old = state.forecast, isNew = this.#written === null;
-    const isAsked = this.pressure.hasWriters = await this.#hasLiveReports(agent, state, ms);
+    const reports = await this.#liveReports(agent, state, ms), blockade = this.#blockade;
+    const isAsked = this.pressure.hasWriters = reports.length > 0;
     const { total, free } = await volume.dataSpace(), { above } = policy.release;
+    const reserve = stagingReserve(above, total),
+      slowBelow = Math.floor((1 - above) * total) - reserve;
     this.#beatAt = now;
     // Or a keeper that keeps crashing would keep writers waiting for ever.
     if (isNew) this.#stall = { ms: old?.stalledMs ?? 0, isOutage: old?.isOutage === true };
-    const isFailing = agent.targets.keys().some((name) =>
-      agent.monitor.alerts.has(`target ${name}`)
-    );
+    const isFailing = agent.targets.keys().some((name) => agent.destinations.isFailing(name));
     // A file that keeps changing could be copied to the other targets for ever.
     const isCopying = this.#isCopying(agent) && !isFailing;
     this.#uncopiedMs = isCopying ? 0 : this.#uncopiedMs + ms;
     const hasFreed = this.#hasFreed = this.pressure.freedBytes > this.#freedBytes;
     this.#freedBytes = this.pressure.freedBytes;
     if (hasFreed) this.#hasFoundNothing = this.#isRefusalDue = false;
+    const room = Math.max(free - reserve, hasFreed ? this.pressure.roomAfterRelease : -Infinity);
+    const backlogSeq = async () => old?.backlog?.seq ?? await volume.committedSeq();
+    const hasGained = await blockade.follow(reports, { room, slowBelow }, backlogSeq);
+    const backlog = agent.progress.backlog = blockade.backlog;
+    const hasProgress = isCopying || hasGained || (hasFreed && backlog === null);
     const hasNoWork = this.#hasFoundNothing || total - free <= above * total;
-    if (isCopying || hasFreed || hasNoWork) this.#stall = { ms: 0, isOutage: false };
+    if (hasProgress || hasNoWork) this.#stall = { ms: 0, isOutage: false };
     // Writers sit out all of `write_wait`, however long they had waited before the target failed.
     else if (isAsked && isFailing && !this.#stall.isOutage) this.#stall = { ms: 0, isOutage: true };
     else if (isAsked) this.#stall.ms += ms;
     if (!isAsked) this.#hasFoundNothing = false;
     const isStalled = this.#stall.ms > policy.writeWaitMs;
     const isRefusal = isAsked && (this.#isRefusalDue || isStalled);
-    const reserve = stagingReserve(above, total), waits = policy.writeWaitMs > 0 && above < 1;
+    const waits = policy.writeWaitMs > 0 && above < 1;
     const hasSuccessor = this.member.peers.values().some(({ takesJobs }) => takesJobs);
     const forecast = {
       reserve: reserve + this.#roomForReaders(agent),
-      slowBelow: Math.floor((1 - above) * total) - reserve,
+      slowBelow,
       leaseMs: waits ? LEASE_MS + (hasSuccessor ? policy.takeoverMs : 0) : 0,
       beat: old?.beat ?? 0,
       isComing: !this.#hasFoundNothing && !isStalled,
       refusals: (old?.refusals ?? 0) + Number(isRefusal),
       stalledMs: Math.round(this.#stall.ms),
       isOutage: this.#stall.isOutage,
+      needs: blockade.isOn ? blockade.needs : undefined,
+      isLastRoom: blockade.isLastRoom || undefined,
+      refuseFirst: this.#hasFoundNothing ? this.#refuseFirst : undefined,
+      backlog: backlog ?? undefined,
     };
     const wasRefusalDue = this.#isRefusalDue;
     if (isAsked || isNew || JSON.stringify(forecast) !== JSON.stringify(old)) {
@@ -120,7 +148,11 @@ export class Forecaster {
    * Removes those of mounts that have crashed. A new keeper believes their clocks, or reports would pile
    * up while keepers change. If a clock is wrong, the mount writes its report again within a second.
    */
-  async #hasLiveReports(agent: Agent, { reports }: SpaceState, ms: number): Promise<boolean> {
+  async #liveReports(
+    agent: Agent,
+    { reports, waiters }: SpaceState,
+    ms: number,
+  ): Promise<WriterReport[]> {
     const before = this.#silences, isNew = this.#written === null;
     this.#silences = new Map(
       reports.entries().map(([name, { at }]) => {
@@ -131,22 +163,20 @@ export class Forecaster {
     const dead = [...reports.keys()].filter((name) =>
       this.#silences.get(name)!.ms > DEAD_REPORT_MS
     );
+    for (const [name, report] of waiters) if (!isFresh(agent, report)) dead.push(name);
     if (dead.length > 0) await removeReports(agent, dead);
-    const waits = [...reports].flatMap(([name, { waitedMs }]) =>
-      dead.includes(name) ? [] : waitedMs
-    );
-    agent.monitor.writers = { mounts: waits.length, waitedMs: Math.max(0, ...waits) };
-    return waits.length > 0;
+    const live = [...reports].flatMap(([name, report]) => dead.includes(name) ? [] : report);
+    this.#longestWaitMs = Math.max(0, ...live.map(({ waitedMs }) => waitedMs));
+    agent.monitor.writers = { mounts: live.length, waitedMs: this.#longestWaitMs };
+    return live;
   }
 
   /** Reading counts, since a file of terabytes takes hours. */
-  #isCopying({ monitor }: Agent): boolean {
-    const before = this.#copied, peers = this.member.peers.values();
-    const own = monitor.done.copied.bytes + monitor.readBackBytes;
-    const read = peers.reduce((sum, { copied }) => sum + copied, own);
-    const stamped = monitor.stampedBytes;
-    this.#copied = { read, stamped };
-    return this.#written !== null && (stamped > before.stamped || read > before.read);
+  #isCopying({ progress }: Agent): boolean {
+    const before = this.#stepsTowardRoom;
+    this.#stepsTowardRoom = this.member.peers.values()
+      .reduce((sum, peer) => sum + (peer.stepsTowardRoom ?? peer.copied), progress.stepsTowardRoom);
+    return this.#written !== null && this.#stepsTowardRoom > before;
   }
 
   /** A reader who needs more than the reserve would never find it beside writers who take all. */
@@ -157,11 +187,11 @@ export class Forecaster {
     return lack === this.#vainLack ? 0 : lack;
   }
 
-  /** Where writers are held back and nothing is being freed, looks whether they could get any room. */
+  /** Where writers are held back and no room comes for them, looks whether they could get any. */
   async search(agent: Agent): Promise<void> {
-    const { volume, clock, policy, monitor } = agent;
+    const { volume, clock, policy } = agent, blockade = this.#blockade;
     const { hasWriters, freedBytes } = this.pressure;
-    if (!hasWriters || this.#isRefusalDue || this.#hasFreed) return;
+    if (!hasWriters || this.#isRefusalDue || (this.#hasFreed && !blockade.isOn)) return;
     const written = await filesBeingWritten(agent);
     if (!await awaitCommits(agent)) return;
     const seq = await volume.committedSeq();
@@ -174,23 +204,31 @@ export class Forecaster {
       TO_COPY.walk(volume, FOREVER),
       RELEASABLE.walk(volume, now),
     ];
-    let lack = Math.max(0, reserve - free);
-    lack -= await freeableBytes(agent, walks, { enough: lack, seq });
+    const forReserve = Math.max(0, reserve - free);
+    const forBulk = Math.max(0, reserve + (blockade.isOn ? blockade.needs : 0) - free);
+    let freeable = await freeableBytes(agent, walks, { enough: forBulk, seq });
     // Files that were finished during this search. Only their own mount knows that the answer is stale.
-    const finished = [...written.difference(await filesBeingWritten(agent))].map((ino) => ({
-      ino,
-    }));
-    lack -= await freeableBytes(agent, [[finished]], { enough: lack, seq: Infinity });
+    const stillWritten = await filesBeingWritten(agent);
+    const finished = [...written.difference(stillWritten)].map((ino) => ({ ino }));
+    freeable += await freeableBytes(agent, [[finished]], {
+      enough: forBulk - freeable,
+      seq: Infinity,
+    });
+    blockade.isLastRoom = blockade.isOn && freeable < forBulk;
+    const lack = forReserve - freeable;
     // While somebody reads, a little that was just staged is always there, and never comes to writers.
     const staged = [RELEASABLE.walk(volume, FOREVER, { seq: now + 1, ino: 0 })];
     const enough = lack + reserve / 2;
     const isFound = lack < 0 || await freeableBytes(agent, staged, { enough, seq }) > enough;
     if (!isFound) await freeReserved(agent, { isUrgent: true });
     await volume.sync();
-    const hasCome = (await volume.dataSpace()).free > Math.max(free, reserve) ||
+    if (!isFound) this.#refuseFirst = await largestOf(agent, stillWritten, reserve);
+    // Files that were released during this search were not counted by it.
+    const freeNow = (await volume.dataSpace()).free;
+    const hasCome = (freeNow > free && freeNow + freeable > reserve) ||
       this.pressure.freedBytes > freedBytes;
     // Reports linger. A refusal that nobody needs would count against those who fill the device next.
-    const isIdle = total - free <= policy.release.above * total && monitor.writers.waitedMs === 0;
+    const isIdle = total - free <= policy.release.above * total && this.#longestWaitMs === 0;
     this.#isRefusalDue = this.#hasFoundNothing = !isFound && !hasCome && !isIdle;
   }
 }

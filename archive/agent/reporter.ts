@@ -4,23 +4,20 @@ import { FsError } from "../../fs/io/errors.ts";
 import { survivable } from "../base/errors.ts";
 import { tapesOf } from "../base/media.ts";
 import { Meter } from "../base/meter.ts";
+import { SHARE } from "../base/pauses.ts";
 import type { Agent } from "../transfer/agent.ts";
 import type { Stager } from "../transfer/stage/stager.ts";
 import { type Activity, RATES, writeActivity } from "../transfer/nodes/activity.ts";
 import type { FailureLog } from "../transfer/nodes/failure_log.ts";
 import type { Identity } from "../transfer/nodes/member.ts";
-import type { Job } from "./jobs.ts";
+import { chore, type Job } from "./job.ts";
 
 const LOOK_MS = 1000;
-/** Writing the log gets a tenth of the time at most. */
-const REST = 9;
 /** Shorter steps only look whether there is work. */
 const LEAST_STEP_MS = 1000;
 /** An answer must fit into one attribute. */
 const MAX_WAITS = 50, MAX_CARTRIDGES = 50;
 
-/** The step that serves readers lasts as long as the agent does. */
-export const SERVING_STEP = "listing waiters";
 const COPYING_STEPS = ["copying", "jobs"];
 
 export class Reporter {
@@ -38,11 +35,17 @@ export class Reporter {
   ) {}
 
   readonly jobs: readonly Job[] = [
-    { name: "answering `top`", run: (agent) => this.#look(agent), pauseMs: LOOK_MS },
+    {
+      name: "answering `top`",
+      run: chore((agent) => this.#look(agent)),
+      pace: { everyMs: LOOK_MS },
+    },
     {
       name: "keeping failures",
-      run: (agent) => this.#try(agent, "keep its failures for `log`", this.failures.write(agent)),
-      pauseMs: (_, took) => Math.max(LOOK_MS, REST * took),
+      run: chore((agent) =>
+        this.#try(agent, "keep its failures for `log`", this.failures.write(agent))
+      ),
+      pace: { everyMs: LOOK_MS, share: { none: SHARE.background } },
     },
   ];
 
@@ -69,7 +72,7 @@ export class Reporter {
       asked,
       ...measured,
       steps: [...monitor.steps].map(([name, since]) => ({ name, ms: now - since }))
-        .filter(({ name, ms }) => name !== SERVING_STEP && ms >= LEAST_STEP_MS),
+        .filter(({ ms }) => ms >= LEAST_STEP_MS),
       jobs: monitor.keeperJobs(),
       phases: [...monitor.phases].map(({ name, unit, count }) => ({ name, unit, count })),
       waits: waits.states(now).take(MAX_WAITS).toArray(),

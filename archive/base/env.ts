@@ -8,6 +8,7 @@ import type { Hashers } from "./hasher.ts";
 import type { OpenSource } from "./import_source.ts";
 import type { Monitor } from "./monitor.ts";
 import type { Policy } from "./policy/policy.ts";
+import type { Progress } from "./progress.ts";
 import type { Source, Target } from "./target.ts";
 
 export interface WallClock {
@@ -57,6 +58,7 @@ export interface ArchiveEnv {
   readonly zone: TimeZone;
   readonly random: Random;
   readonly monitor: Monitor;
+  readonly progress: Progress;
   /** Ends long work between two steps, with a reason that is no `FsError`. */
   readonly signal: AbortSignal;
   /**

@@ -1,5 +1,6 @@
 /** What the agent asks of a tape target beyond `Target`. */
 
+import type { FsError } from "../../fs/io/errors.ts";
 import type { DamageError } from "./errors.ts";
 import type { Media, Target } from "./target.ts";
 
@@ -35,8 +36,11 @@ export interface Tapes extends Media {
   load(barcode: string): Promise<void>;
   /** What the drives do, and the cartridges that wait for one. It asks no device. */
   state(): { drives: DriveState[]; waiting: string[] };
-  /** Keeps the alerts of cartridges current, and writes the catalog to tape when due, or `now`. */
-  tend(now: boolean): Promise<void>;
+  /**
+   * Keeps the alerts of cartridges current, and writes the catalog to tape when due, or `now`. Returns
+   * why that has failed in this call, which is an alert too.
+   */
+  tend(now: boolean): Promise<FsError | null>;
 }
 
 export const tapesOf = ({ media }: Target): Tapes | null =>

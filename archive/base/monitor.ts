@@ -1,4 +1,11 @@
-/** What the archive tells of its work: to the log, to metrics and to a progress line. */
+/**
+ * What the archive tells of its work: to the log, to metrics and to a progress line.
+ *
+ * Invariant: work only writes here. It is read only to be shown, and never to decide anything.
+ */
+
+import { SpoolError } from "./errors.ts";
+import type { Problem } from "./job_result.ts";
 
 export interface Amount {
   files: number;
@@ -52,17 +59,9 @@ export class Monitor {
   };
   /** Of `done.copied.bytes`, those of files that have their stamp: the others may yet fail. */
   stampedBytes = 0;
-  /** Existing packs that have got further targets, to which repairing copies them. */
-  extendedPacks = 0;
-  /** Of the shared pieces that were read before a release. */
-  readBackBytes = 0;
-  /** When the latest of the present waits for offline data began. */
-  newestWaiterAt: number | null = null;
-  /** Of the packs that are being stored and read back now. */
-  storingBytes = 0;
   /** What a command has before it, where it knows that. */
   expected: Amount | null = null;
-  /** Whether a progress line shows that. Only then is it worth a walk of its own. */
+  /** Whether a progress line shows that. */
   showsProgress = false;
   readonly failures = { copy: 0, stage: 0, badCopy: 0 };
   /** Times of the wall clock; null: there is none. */
@@ -112,6 +111,32 @@ export class Monitor {
     return phase;
   }
 
+  /** `top` lists the step until it is disposed of. */
+  beginStep(name: string, now: number): Disposable {
+    this.steps.set(name, now);
+    return { [Symbol.dispose]: () => void this.steps.delete(name) };
+  }
+
+  /** Takes a file out of the work that a command has before it. */
+  forgo(bytes: number): void {
+    if (this.expected === null) return;
+    this.expected.files--;
+    this.expected.bytes -= bytes;
+  }
+
+  /** `count` takes a walk of its own, which only a progress line is worth. */
+  async expect(count: () => Promise<Amount>): Promise<void> {
+    this.expected = this.showsProgress ? await count() : nothing();
+  }
+
+  /** One cause can stop many jobs, and its words are shown once. */
+  show({ subject, scope, cause }: Problem): void {
+    const { message } = cause;
+    if (scope !== "job") return this.raise(subject, message);
+    if (this.alerts.values().some((line) => line.endsWith(message))) return;
+    this.raise(subject, cause instanceof SpoolError ? message : `${subject}: ${message}`);
+  }
+
   /** Logged once, however long it lasts and whatever else fails because of it. */
   raise(subject: string, line: string): void {
     if (this.#isLeftOut(subject, line)) return;
@@ -124,6 +149,15 @@ export class Monitor {
     if (!this.alerts.delete(subject)) return;
     this.log(`${subject}: working again`);
     this.listener?.cleared(subject);
+  }
+
+  /** Ends an alert without saying that its cause is gone. */
+  drop(subject: string): void {
+    this.alerts.delete(subject);
+  }
+
+  dropAll(): void {
+    this.alerts.clear();
   }
 
   /**

@@ -48,6 +48,8 @@ interface Poll extends Bounds {
 }
 
 export const POLL = {
+  /** The mount cannot tell of a new waiter. The time is that since there was one. */
+  newWaiters: { share: 1 / 20, leastMs: 10, mostMs: 30 },
   /** For a program that waits for data which cannot be staged now. */
   blockedReader: { share: 1 / 4, leastMs: 250, mostMs: 30 * SECOND },
   thaw: { share: 1 / 10, leastMs: SECOND, mostMs: 5 * MINUTE },

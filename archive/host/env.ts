@@ -3,6 +3,7 @@
 import { dirname } from "node:path";
 import type { ArchiveEnv } from "../base/env.ts";
 import type { Monitor } from "../base/monitor.ts";
+import { Progress } from "../base/progress.ts";
 import { isAmongHosts } from "../transfer/nodes/member.ts";
 import { type Config, IN_THE_VOLUME, parseConfig, type UserLookup } from "../base/policy/config.ts";
 import { sourceOpener } from "../stored/sources/open.ts";
@@ -124,6 +125,7 @@ export function openTargets(
     ...around,
     openSource: sourceOpener(around, opened),
     hashers: inThreads,
+    progress: new Progress(),
     zone: localOffset,
     signal,
     [Symbol.asyncDispose]: () => opened.disposeAsync(),

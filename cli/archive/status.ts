@@ -176,6 +176,7 @@ function printArchive(
       damaged,
       dropped: { ...status.dropped, named: status.dropped.named.map(named) },
       waiters,
+      unserved: status.unserved.map((one) => ({ ...one, files: one.files.map(named) })),
       writers: writersJson(env, status.writers),
       rehearsals: status.rehearsals.map((one) => rehearsalJson(env, one)),
       imports: status.imports.map((one) => ({

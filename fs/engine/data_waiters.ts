@@ -56,6 +56,7 @@ export class Waiter {
     public iblock: number,
     readonly op: number,
     readonly id: RequestId,
+    readonly since: number,
   ) {}
 
   /** Resolves when it is time to look again; rejects with what ended the wait. */
@@ -90,6 +91,7 @@ export class DataWaiters {
   readonly #byId = new Map<RequestId, Waiter>();
   /** A request began or ceased to wait. */
   onChange: (id: RequestId, waits: boolean) => void = () => {};
+  onOfflineWait = () => {};
   #changes = 0;
   #closed: FsError | null = null;
 
@@ -111,6 +113,11 @@ export class DataWaiters {
     return this.#byId.get(id);
   }
 
+  /** The oldest first. */
+  forOfflineData(): Waiter[] {
+    return [...this.#byId.values()].filter(({ op }) => op !== WAIT_SPACE);
+  }
+
   isAwaited(ino: number): boolean {
     return this.#groups.get(groupOf(ino))?.byIno.has(ino) ?? false;
   }
@@ -128,7 +135,7 @@ export class DataWaiters {
   /** Lists a waiter until `remove`, or until its wait is ended. */
   add(ino: number, iblock: number, op: number, id: RequestId, sampledChanges: number): Waiter {
     if (this.#closed !== null) throw this.#closed;
-    const waiter = new Waiter(ino, iblock, op, id);
+    const waiter = new Waiter(ino, iblock, op, id, this.clock.now());
     const group: Group = this.#groups.get(groupOf(ino)) ??
       { byIno: new Map(), pauseMs: 0, lookedAt: -Infinity };
     this.#groups.set(groupOf(ino), group);
@@ -136,6 +143,7 @@ export class DataWaiters {
     this.#byId.set(id, waiter);
     if (this.#changes !== sampledChanges) waiter.wake();
     this.onChange(id, true);
+    if (op !== WAIT_SPACE) this.onOfflineWait();
     return waiter;
   }
 

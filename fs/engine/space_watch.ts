@@ -16,6 +16,10 @@ import type { Timers } from "../io/env.ts";
 const LOOK_MS = 1000;
 /** For so long a refusal is believed. Later writers wait for the keeper's next search. */
 const REFUSAL_MS = 1500;
+/** One is not enough, since its search may have begun before the last write. */
+const REFUSALS = 2;
+/** After so many more, the keeper has seen whether the file that was refused first was closed. */
+const LATER_REFUSALS = 3;
 
 export interface SpaceSource {
   readonly clock: Timers;
@@ -76,18 +80,18 @@ export class SpaceWatch {
     return this.#silentMs < (this.forecast?.leaseMs ?? 0);
   }
 
-  /** Whether slowing writers down is of any use. */
+  /** Whether it is of any use to slow bulk writers down, and to keep room from them for small saves. */
   get isComing(): boolean {
-    return this.hasKeeper && this.forecast!.isComing;
+    return this.hasKeeper && this.forecast!.isComing && !this.forecast!.isLastRoom;
   }
 
-  /** Whether a writer without room has nothing to wait for. */
-  get isHopeless(): boolean {
+  /** Whether a writer of this file who has no room has nothing to wait for. */
+  isHopeless(ino: number): boolean {
     if (!this.hasKeeper) return true;
     if (this.source.clock.now() - this.#refusedAt > REFUSAL_MS) return false;
-    const { isComing, refusals } = this.forecast!;
-    // The next search may have begun before that write.
-    return !isComing && refusals >= (this.#refusals ?? Infinity) + 2;
+    const { isComing, refusals, refuseFirst = ino } = this.forecast!;
+    const needed = refuseFirst === ino ? REFUSALS : REFUSALS + LATER_REFUSALS;
+    return !isComing && refusals >= (this.#refusals ?? Infinity) + needed;
   }
 
   /** Something was written that the keeper may be able to free, or its answers are out of date. */

@@ -7,10 +7,11 @@
  * - A writer that waits holds no claim, lock or hold.
  * - Every wait ends: with room, by a signal, or with ENOSPC once the keeper is silent or says that no
  *   space is coming.
+ * - Small saves go first only while room for the others is coming, so they keep nobody waiting for ever.
  * - Without a forecast no write waits for anything here.
  */
 
-import { REPORT_EVERY_MS } from "../../format/archive_space.ts";
+import { REPORT_EVERY_MS, SMALL_SHARE } from "../../format/archive_space.ts";
 import { sleep, type TimerId } from "../io/env.ts";
 import { errnoError, FsError, noSpace } from "../io/errors.ts";
 import { type DataWaiters, type RequestId, WAIT_SPACE, type Waiter } from "./data_waiters.ts";
@@ -36,8 +37,8 @@ const MOST_PACE = 1 << 20;
 const PACE_MS = 250;
 /** Shorter pauses add up until they are worth a timer. */
 const LEAST_PAUSE_MS = 5, MOST_PAUSE_MS = 1000;
-/** Of `slowBelow`, the last share is for small saves. */
-const SMALL_SHARE = 1 / 8;
+/** After so long a write goes first, or a series of short programs would always pass it. */
+const STARVED_MS = 10_000;
 /** Listing a wait takes system calls, which the many short ones are spared. */
 const UNLISTED_MS = 50;
 
@@ -235,7 +236,7 @@ export class WriteThrottle {
   #passes(turn: Turn): boolean {
     const watch = this.#watch, age = this.source.clock.now() - watch.measuredAt;
     if (age > (this.#isSmall(turn) ? PLENTY_MS : SCARCE_MS)) return false;
-    if (this.#queue.size > 0 && !this.#isSmall(turn)) return false;
+    if (this.#queue.size > 0 && !(watch.isComing && this.#isSmall(turn))) return false;
     if (this.#pauseFor(turn) !== 0) return false;
     this.#grant(turn);
     return true;
@@ -249,13 +250,19 @@ export class WriteThrottle {
     return this.#shares.isSmall(caller, bytes, this.#smallRoom);
   }
 
+  /** The room that a bulk write waits for. */
+  #needOf({ bytes }: Turn): number {
+    return Math.ceil(this.#smallRoom + Math.min(bytes, this.#smallRoom));
+  }
+
   /** Milliseconds until the turn can be granted; Infinity without room. */
   #pauseFor(turn: Turn): number {
     const watch = this.#watch;
     if (watch.forecast === null) return 0;
     if (!watch.isComing || this.#isSmall(turn)) return this.#room > 0 ? 0 : Infinity;
     const room = this.#room - this.#smallRoom, whole = watch.forecast.slowBelow - this.#smallRoom;
-    if (room <= 0 || room < Math.min(turn.bytes, this.#smallRoom)) return Infinity;
+    const needs = Math.max(this.#needOf(turn), watch.forecast.needs ?? 0);
+    if (room <= 0 || this.#room < needs) return Infinity;
     // By the square, the room shrinks ever more slowly, and lasts through a long gap between releases.
     const msPerByte = ((whole / room) ** 2 - 1) / Math.min(MOST_PACE, whole / PACE_MS);
     const now = this.source.clock.now(), most = this.#grantedAt + MOST_PAUSE_MS - now;
@@ -290,8 +297,7 @@ export class WriteThrottle {
   async #serveNext(): Promise<void> {
     const watch = this.#watch, { clock } = this.source;
     if (clock.now() - watch.measuredAt >= SCARCE_MS) await this.#measure();
-    let next: Turn | undefined;
-    for (const turn of this.#queue) if (!next || this.#compare(turn, next) < 0) next = turn;
+    const next = this.#next();
     if (next === undefined) return;
     this.#noteScarcity(next);
     const pause = this.#pauseFor(next);
@@ -299,10 +305,23 @@ export class WriteThrottle {
       this.#grant(next);
       return this.#end(next, null);
     }
-    if (pause === Infinity && watch.isHopeless) return await this.#refuse();
-    // A long wait needs fewer looks.
-    const lookMs = Math.min(Math.max(SCARCE_MS, (clock.now() - next.since) / 10), TICK_MS);
-    await sleep(clock, Math.ceil(Math.min(pause, lookMs)));
+    if (pause === Infinity && this.#hopeless().length > 0) return await this.#refuse();
+    // A long wait needs fewer looks. For the last room all mounts look equally often, or the young waits
+    // of one would always take it from the old ones of another.
+    const waitedMs = watch.forecast?.isLastRoom ? Infinity : clock.now() - next.since;
+    await sleep(clock, Math.ceil(Math.min(pause, Math.max(SCARCE_MS, waitedMs / 10), TICK_MS)));
+  }
+
+  #hopeless(turns = [...this.#queue]): Turn[] {
+    return turns.filter(({ ino }) => this.#watch.isHopeless(ino));
+  }
+
+  #next(): Turn | undefined {
+    const [oldest] = this.#queue;
+    if (oldest === undefined || !this.#watch.isComing) return oldest;
+    const fairest = this.#queue.values().reduce((a, b) => this.#compare(b, a) < 0 ? b : a);
+    const isStarved = this.source.clock.now() - oldest.since > STARVED_MS;
+    return isStarved && !this.#isSmall(fairest) ? oldest : fairest;
   }
 
   #compare(a: Turn, b: Turn): number {
@@ -317,8 +336,8 @@ export class WriteThrottle {
     await watch.read();
     await this.#measure();
     this.#dropFinished();
-    if (watch.forecast === null || this.#room > 0 || !watch.isHopeless) return;
-    for (const turn of turns) this.#end(turn, noSpace());
+    if (watch.forecast === null || this.#room > 0) return;
+    for (const turn of this.#hopeless(turns)) this.#end(turn, noSpace());
   }
 
   /** As a waiter for offline data, it is shown, and ended by signals. */
@@ -356,9 +375,11 @@ export class WriteThrottle {
         this.#dropFinished();
         const files = [...this.#files.inos.take(MAX_REPORTED_FILES)], text = files.join();
         if (now - toldAt >= (text === told ? REPORT_EVERY_MS : LEAST_REPORT_MS)) {
+          const bulk = this.#queue.values().find((turn) => !this.#isSmall(turn));
           await source.report({
             waiting,
             waitedMs: Math.round(now - (oldest?.since ?? now)),
+            needs: bulk && this.#needOf(bulk),
             files,
           });
           [told, toldAt] = [text, now];

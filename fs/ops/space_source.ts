@@ -31,8 +31,9 @@ function findState(op: Op, fs: Fs): number {
   return home === 0 ? 0 : find(op, fs, home, STATE);
 }
 
-export function spaceSource(fs: Fs, host: string): SpaceSource {
-  const own = bytesOfText(WRITERS_PREFIX + fs.rid.toString(16).padStart(16, "0"));
+/** `prefix` begins the name of the attribute that has the report. */
+export function spaceSource(fs: Fs, host: string, prefix = WRITERS_PREFIX): SpaceSource {
+  const own = bytesOfText(prefix + fs.rid.toString(16).padStart(16, "0"));
   let lastFailure = "", deviceBlocks = fs.superBlock.totalDataBlocks;
   /** A volume whose archive is damaged must still take writes, as one without an archive does. */
   async function withState<T>(act: (op: Op, state: number) => T): Promise<T | null> {
@@ -43,7 +44,10 @@ export function spaceSource(fs: Fs, host: string): SpaceSource {
       }, ROOT_CALLER);
     } catch (e) {
       if (!(e instanceof FsError) || e.errno === ENOLINK) throw e;
-      const line = `warning: writers may not wait for space: ${HOME_NAME}: ${e.message}`;
+      const effect = prefix === WRITERS_PREFIX
+        ? "writers may not wait for space"
+        : "waits are not shown on other nodes";
+      const line = `warning: ${effect}: ${HOME_NAME}: ${e.message}`;
       if (line !== lastFailure) fs.log(lastFailure = line);
       return null;
     }

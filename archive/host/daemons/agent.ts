@@ -93,7 +93,7 @@ export class AgentDaemon implements Disposable {
     if (!this.#hasRun) await requireOneTapeHost(archive);
     this.#hasRun = true;
     monitor.clear("mount");
-    monitor.alerts.clear();
+    monitor.dropAll();
     await using reloader = new Reloader(env, archive);
     using questions = mount &&
       new QuestionService(this.#forQuestions(), mount, archive.id, monitor);

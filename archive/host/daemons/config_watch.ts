@@ -12,14 +12,13 @@ import type { Monitor } from "../../base/monitor.ts";
 import { EAGAIN, EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "../../../fs/sys/libc.ts";
+import { restAfter, SHARE } from "../../base/pauses.ts";
 import { configBytes } from "../env.ts";
 
 const ALERT = "configuration";
 const TICK_MS = 100, LOOK_MS = 1000;
 /** What was refused may be right later: `init` labels a new target, or a user is added. */
 const RETRY_MS = 10_000;
-/** Trying again gets a tenth of the time at most. */
-const REST = 9;
 
 const F_SETSIG = 10, F_SETLEASE = 1024, F_RDLCK = 0, SIGURG = 23;
 
@@ -101,9 +100,13 @@ export class ConfigWatch implements Disposable {
     } catch (e) {
       const line = `the earlier configuration stays in force: ${survivable(e).message}`;
       // Each new mistake gets its line in the log.
-      if (!isRetry) this.monitor.alerts.delete(ALERT);
+      if (!isRetry) this.monitor.drop(ALERT);
       const now = performance.now();
-      this.#refused = { reading, line, until: now + Math.max(RETRY_MS, REST * (now - began)) };
+      this.#refused = {
+        reading,
+        line,
+        until: now + Math.max(RETRY_MS, restAfter(now - began, SHARE.background)),
+      };
     }
   }
 }

@@ -6,8 +6,9 @@ import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import type { Archive } from "../../stored/state/home.ts";
-import { changeAll, isDirectory } from "../../stored/state/inodes.ts";
+import { isDirectory } from "../../stored/state/inodes.ts";
 import {
+  changePins,
   Coverage,
   longestOf,
   type Pin,
@@ -85,11 +86,10 @@ export async function pin(
   { until, dryRun }: { until: number | null; dryRun: boolean },
   tell: (pin: ShownPin) => void,
 ): Promise<void> {
-  const { volume, random } = archive, end = Math.min(until ?? FOREVER, FOREVER);
+  const { random } = archive, end = Math.min(until ?? FOREVER, FOREVER);
   for await (const { infos, coverage } of inBatches(archive, inos)) {
     if (!dryRun) {
-      await changeAll(volume, infos.map((info) => pinning(info, newId(random), end)));
-      await volume.sync();
+      await changePins(archive, infos.map((info) => pinning(info, newId(random), end)));
     }
     for (const info of infos) {
       tell({ ino: info.ino, path: coverage.pathOf(info), isTree: isDirectory(info), until });
@@ -104,7 +104,7 @@ export async function unpin(
   { recursive, dryRun }: { recursive: boolean; dryRun: boolean },
   tell: (result: Unpinned) => void,
 ): Promise<void> {
-  const { volume } = archive, named = new Set(inos);
+  const named = new Set(inos);
   const removeFrom = async (infos: readonly InodeInfo[], coverage: Coverage) => {
     const results = infos.map((info): Unpinned => {
       const stays = ({ ino }: Pin) => ino !== info.ino && !named.has(ino);
@@ -117,7 +117,7 @@ export async function unpin(
       };
     });
     const changes = infos.filter((info) => PINS.has(info)).map(unpinning);
-    if (!dryRun) await changeAll(volume, changes).then(() => volume.sync());
+    if (!dryRun) await changePins(archive, changes);
     results.forEach(tell);
   };
   for await (const { infos, coverage } of recursive ? pinned(archive) : []) {

@@ -6,9 +6,9 @@ import { type ImportStatus, importStatuses } from "../../transfer/import/status.
 import { newestPointTime } from "../../stored/points/point.ts";
 import { survivable } from "../../base/errors.ts";
 import { type AgentStatus, hasMuteAgent, runningAgents } from "../../transfer/nodes/roster.ts";
-import { TOLD_WAIT_MS } from "../../transfer/nodes/member.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import type { Health } from "../../stored/copies/health.ts";
+import { arePinsApplied } from "../../transfer/stage/pinned.ts";
 import { type LockStatus, lockStatus } from "../../upkeep/reclaim/locks.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { Imports } from "../../stored/state/imports.ts";
@@ -39,12 +39,10 @@ import {
 } from "../../stored/copies/survey.ts";
 import { longestPins, type ShownPin } from "../requests/pins.ts";
 import { type OfflineStatus, packStatus } from "./pack_status.ts";
+import { areWaitersIgnored, type UnservedHost, unservedHosts } from "./unserved.ts";
 import { heldWriters, type WriterStatus } from "./writers.ts";
 import { isGood, type Safety, safetyOf, stateOn } from "../../stored/copies/safety.ts";
 import { type RulesStatus, rulesStatus } from "../../transfer/copy/changed_rules.ts";
-
-/** For so long `status` waits to see whether an agent serves this node's readers. */
-const PATIENCE_MS = 2 * TOLD_WAIT_MS, POLL_MS = 200;
 
 /** Times are milliseconds since 1970. */
 export interface ArchiveStatus extends Health {
@@ -78,6 +76,8 @@ export interface ArchiveStatus extends Health {
   readonly waiters: string[];
   /** No agent has taken note of them. */
   readonly areWaitersIgnored: boolean;
+  /** The other nodes on which that is so. */
+  readonly unserved: UnservedHost[];
   /** On all nodes. */
   readonly writers: WriterStatus[];
   readonly stageRequests: number;
@@ -85,6 +85,7 @@ export interface ArchiveStatus extends Health {
   /** They are on all of their targets, and were not read back since a restore. */
   readonly unreadPacks: number;
   readonly rules: RulesStatus;
+  readonly arePinsApplied: boolean;
   readonly newestPoint: number | null;
   readonly imports: ImportStatus[];
 }
@@ -158,23 +159,6 @@ export async function uncopied(
   };
 }
 
-/**
- * Whether a program on this node keeps waiting while no agent tells of a waiter. That finds a node
- * without an agent, and an agent that hangs.
- */
-async function areWaitersIgnored(archive: Archive, host: string | undefined): Promise<boolean> {
-  const { volume, clock } = archive;
-  let waiting = new Set((await volume.waiters()).map(({ ino }) => ino));
-  for (let waited = 0; waiting.size > 0; waited += POLL_MS) {
-    const agents = (await runningAgents(archive)).filter((a) => a.host === (host ?? a.host));
-    if (agents.some(({ alerts, waitingSince }) => alerts === null || waitingSince !== null)) break;
-    if (waited >= PATIENCE_MS) return true;
-    await clock.sleep(POLL_MS);
-    waiting = waiting.intersection(new Set((await volume.waiters()).map(({ ino }) => ino)));
-  }
-  return false;
-}
-
 /** `host`: this one's name, by which its agent is known among those of other nodes. */
 export async function archiveStatus(archive: Archive, host?: string): Promise<ArchiveStatus> {
   const { volume, policy } = archive;
@@ -204,7 +188,11 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
   const lacking = incompletePacks + packs.endangered.files + packs.offline.withoutCopy;
   const hasAllCopies = lacking === 0 &&
     targets.every(({ problem, state }) => problem === null && state !== "went back");
-  const areIgnored = await areWaitersIgnored(archive, host), agents = await runningAgents(archive);
+  const [areIgnored, unserved] = await Promise.all([
+    areWaitersIgnored(archive, host),
+    unservedHosts(archive),
+  ]);
+  const agents = await runningAgents(archive);
   return {
     archive: archive.id,
     time: archive.clock.now(),
@@ -214,6 +202,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
       releaseAbove: policy.release.above,
     },
     areWaitersIgnored: areIgnored,
+    unserved: unserved.filter((one) => !areIgnored || one.host !== host),
     agents,
     lacksOwnAgent: !agents.some((agent) => agent.host === (host ?? agent.host)),
     hasMuteAgent: await hasMuteAgent(archive),
@@ -231,6 +220,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     incompletePacks,
     unreadPacks,
     rules: await rulesStatus(archive),
+    arePinsApplied: await arePinsApplied(archive),
     newestPoint,
     imports: await importStatuses(archive, { hasAllCopies, newestPoint }),
     ...packs,

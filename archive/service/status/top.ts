@@ -4,6 +4,7 @@ import { SM_SIZE } from "../../../format/constants.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { survivable } from "../../base/errors.ts";
 import type { Amount } from "../../base/monitor.ts";
+import { restAfter, SHARE } from "../../base/pauses.ts";
 import { survey } from "../../stored/copies/survey.ts";
 import type { WaitState } from "../../transfer/stage/waits.ts";
 import { type Activity, askForActivity, readActivities } from "../../transfer/nodes/activity.ts";
@@ -15,8 +16,6 @@ import { uncopied, visit } from "./status.ts";
 import { heldWriters, type WriterStatus } from "./writers.ts";
 
 const POLL_MS = 100, ASK_AGAIN_MS = 2000, PATIENCE_MS = 6000;
-/** Counting the queues gets a fifth of the time at most. */
-const REST = 4;
 const MAX_UNSERVED = 50;
 
 export interface QueueState extends Amount {
@@ -102,7 +101,7 @@ export class Top {
       stage.files++;
       stage.bytes += Math.min(info.size, info.offlineBlocks * SM_SIZE);
     });
-    const until = clock.now() + REST * (clock.now() - began);
+    const until = clock.now() + restAfter(clock.now() - began, SHARE.repeated);
     this.#counted = { copy, stage: { ...stage, isPartial }, until };
     return this.#counted;
   }

@@ -91,7 +91,9 @@ export const REASONS: readonly Reason[] = [
   {
     id: "readers_ignored",
     level: "critical",
-    text: (s) => s.areWaitersIgnored && "programs wait on this node, and no agent serves them",
+    text: ({ areWaitersIgnored, unserved }) =>
+      joined([...areWaitersIgnored ? ["this node"] : [], ...unserved.map(({ host }) => host)]
+        .map((node) => `programs wait on ${node}, and no agent serves them`)),
   },
   {
     id: "no_keeper",
@@ -263,7 +265,7 @@ export const REASONS: readonly Reason[] = [
   {
     id: "unchecked",
     level: "warning",
-    text: ({ offline, targets, rules, unreadPacks, isVolumeDamaged }) =>
+    text: ({ offline, targets, rules, arePinsApplied, unreadPacks, isVolumeDamaged }) =>
       joined([
         ...offline.isPartial || targets.some(({ state }) => state === "unknown")
           ? ["the keeper has yet to check that all offline files have a copy"]
@@ -272,6 +274,7 @@ export const REASONS: readonly Reason[] = [
           ? ["the data device does not tell whether the volume is damaged"]
           : [],
         ...rules.areApplied ? [] : ["the keeper has yet to apply these rules to all files"],
+        ...arePinsApplied ? [] : ["the keeper has yet to apply a changed pin to its files"],
         ...unreadPacks > 0 ? [`the keeper has yet to read ${count(unreadPacks, "pack")} back`] : [],
       ]),
   },

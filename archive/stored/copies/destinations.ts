@@ -18,6 +18,7 @@ import {
 } from "../../base/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
 import type { Hashers } from "../../base/hasher.ts";
+import { BACKOFF, backoff } from "../../base/pauses.ts";
 import { checkPack } from "../pack/check.ts";
 import {
   manifestBytes,
@@ -42,10 +43,6 @@ import {
   type Target,
 } from "../../base/target.ts";
 import { checkCopy, markLostOnTapes, readBack, secureFound } from "./copy_checks.ts";
-
-const FIRST_PAUSE_MS = 2000;
-/** A target that lies or lets nothing be read keeps a useless pack of each try; one that refuses, none. */
-const MAX_PAUSE_MS = { refusing: 20_000, lying: 3_600_000 };
 
 /**
  * Writes the catalog to the tapes when that is due, or `now`, and records the copies that they have
@@ -83,6 +80,7 @@ interface Trouble {
   readonly error: FsError;
   readonly at: number;
   readonly pauseMs: number;
+  readonly failures: number;
 }
 
 export class Destinations {
@@ -91,21 +89,36 @@ export class Destinations {
   readonly #unreached = new Set<string>();
   #latest: Destinations = this;
 
-  constructor(private readonly archive: Archive) {}
+  /** `failing` outlasts a change of the configuration. */
+  constructor(private readonly archive: Archive, private readonly failing = new Set<string>()) {}
 
   /** Those of the configuration that is in force now. */
   renewed(): Destinations {
-    if (isOutdated(this.#latest.archive)) this.#latest = new Destinations(renewed(this.archive));
+    if (isOutdated(this.#latest.archive)) {
+      this.#latest = new Destinations(renewed(this.archive), this.failing);
+    }
     return this.#latest;
   }
 
   /** The id of a target that is there and ours; otherwise why not, which is an alert too. */
   async reach(name: string): Promise<string | FsError> {
-    const { monitor } = this.archive, id = await requireOwned(this.archive, name).catch(survivable);
+    const id = await requireOwned(this.archive, name).catch(survivable);
     this.#unreached[id instanceof FsError ? "add" : "delete"](name);
-    if (id instanceof FsError) monitor.raise(`target ${name}`, id.message);
-    else if (!this.#troubles.has(name)) monitor.clear(`target ${name}`);
+    if (id instanceof FsError) this.#noteState(name, id);
+    else if (!this.#troubles.has(name)) this.#noteState(name, null);
     return id;
+  }
+
+  #noteState(name: string, failure: FsError | null): void {
+    const { monitor } = this.archive;
+    this.failing[failure === null ? "delete" : "add"](name);
+    if (failure === null) monitor.clear(`target ${name}`);
+    else monitor.raise(`target ${name}`, failure.message);
+  }
+
+  /** Whether the target was not reached when it was asked last, or its last store has failed. */
+  isFailing(name: string): boolean {
+    return this.failing.has(name);
   }
 
   /** False if the target was away or foreign when it was asked last. */
@@ -204,15 +217,15 @@ export class Destinations {
     const id = await this.writable(name);
     if (id instanceof FsError) return id;
     await this.archive.home.requireWritable();
-    const { monitor } = this.archive;
-    monitor.storingBytes += pack.size;
+    const { progress } = this.archive;
+    progress.storingBytes += pack.size;
     try {
       return await write(this.archive.targets.get(name)!, id);
     } catch (e) {
       if (e instanceof SpoolError) throw e;
       return this.#failed(name, pack.id, survivable(e));
     } finally {
-      monitor.storingBytes -= pack.size;
+      progress.storingBytes -= pack.size;
     }
   }
 
@@ -222,21 +235,26 @@ export class Destinations {
 
   #recovered(name: string): void {
     this.#troubles.delete(name);
-    this.archive.monitor.clear(`target ${name}`);
+    this.#noteState(name, null);
   }
 
   #failed(name: string, pack: string, cause: FsError): FsError {
-    const lies = cause instanceof DamageError, { clock, monitor } = this.archive;
+    const lies = cause instanceof DamageError, { clock } = this.archive;
     const line = `pack ${pack} does not read back as it was written: ${cause.message}`;
     const error = lies ? new TargetError(name, "unavailable", line) : cause;
-    const doubled = 2 * (this.#troubles.get(name)?.pauseMs ?? FIRST_PAUSE_MS / 2);
     // A store that fails during a pause began before it, and has met the same fault.
-    const pauseMs = Math.min(
-      this.#pauseOf(name)?.pauseMs ?? doubled,
-      MAX_PAUSE_MS[lies || cause instanceof ReadBackError ? "lying" : "refusing"],
-    );
-    this.#troubles.set(name, { error, at: clock.now(), pauseMs });
-    monitor.raise(`target ${name}`, error.message);
+    const failures = (this.#troubles.get(name)?.failures ?? 0) + (this.#pauseOf(name) ? 0 : 1);
+    const kind = lies || cause instanceof ReadBackError ? "lyingTarget" : "refusingTarget";
+    const pauseMs = backoff(BACKOFF[kind], failures);
+    // Failures at the limit are not counted, or one bad read after an outage would cost an hour.
+    const isAtLimit = failures > 1 && pauseMs === backoff(BACKOFF[kind], failures - 1);
+    this.#troubles.set(name, {
+      error,
+      at: clock.now(),
+      pauseMs,
+      failures: failures - Number(isAtLimit),
+    });
+    this.#noteState(name, error);
     return error;
   }
 }

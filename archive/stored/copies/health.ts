@@ -1,5 +1,6 @@
 /** For `status`: when each medium was read, and which files have too few good copies or damage. */
 
+import { type Problem, problem } from "../../base/job_result.ts";
 import type { Copies } from "./copies.ts";
 import { dependentsOf } from "./stamped_files.ts";
 import { MAX_COUNTED, MAX_NAMED, nameOf, survey } from "./survey.ts";
@@ -117,12 +118,15 @@ async function damagedFiles(archive: Archive, tidies = false): Promise<Health["d
   return { files: names.length, named: names.slice(0, MAX_NAMED) };
 }
 
-/** For the keeper's alert. */
-export async function watchDamagedFiles(archive: Archive): Promise<void> {
+/** It also ends the alert that copying raises when it meets such a file. */
+export async function watchDamagedFiles(archive: Archive): Promise<Problem[]> {
   const [name] = (await damagedFiles(archive, true)).named;
-  if (name === undefined) return archive.monitor.clear(DAMAGE_ALERT);
+  if (name === undefined) {
+    archive.monitor.clear(DAMAGE_ALERT);
+    return [];
+  }
   const what = `files are damaged on the data device, such as ${name}`;
-  archive.monitor.raise(DAMAGE_ALERT, `${what}: ${REPAIR_ADVICE}`);
+  return [problem(DAMAGE_ALERT, "file", `${what}: ${REPAIR_ADVICE}`)];
 }
 
 /** `weak`: the kinds of records that are so by `isWeak`. */

@@ -1,14 +1,15 @@
 /** Files whose copying failed: they wait in a queue of their own, so that they hold up no other. */
 
 import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
+import { POLL, pollAfter } from "../../base/pauses.ts";
 import { PREFIX } from "../state/home.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { IMPORTED, TO_COPY } from "../state/queues.ts";
 import { newestStamp } from "../state/stamp.ts";
 
 const FAILURE = `${PREFIX}failure`;
-export const LEAST_PAUSE_MS = 60_000;
-export const MAX_PAUSE_MS = 6 * 3_600_000;
+export const LEAST_PAUSE_MS = POLL.uncopiedFile.leastMs;
+export const MAX_PAUSE_MS = POLL.uncopiedFile.mostMs;
 
 export interface Failure {
   readonly since: number;
@@ -32,7 +33,7 @@ export const retryNames = (names: readonly string[]): string[] =>
 /** The pause is as long as the file has been failing. */
 export function tryingAgain(info: InodeInfo, reason: string, now: number): InodeChange {
   const since = failureOf(info)?.since ?? now;
-  const entry = TO_COPY.entry(now + Math.min(Math.max(now - since, LEAST_PAUSE_MS), MAX_PAUSE_MS));
+  const entry = TO_COPY.entry(now + pollAfter(POLL.uncopiedFile, now - since));
   return {
     ino: info.ino,
     set: [entry, [FAILURE, JSON.stringify({ since, reason })]],

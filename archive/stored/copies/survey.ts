@@ -7,6 +7,7 @@ import type { InodeInfo, Link, Volume } from "../../../fs/live/volume.ts";
 import { judge, type Verdict } from "../../base/policy/policy.ts";
 import { type Archive, isInHome } from "../state/home.ts";
 import { isDirectory, isFile, isUnlinked } from "../state/inodes.ts";
+import { noteJudged } from "../state/rules.ts";
 import { NO_COPIES, samFlagsOf } from "../state/sam_flags.ts";
 import { type Stamp, trustedStamp } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
@@ -51,6 +52,10 @@ export const nameOf = ({ paths, info }: Subject): string => paths[0] ?? `inode $
 
 /** A restore builds its files in the archive's own directory, and stamps them there. */
 export const isOfArchive = (file: Subject): boolean => file.paths.length === 0 && !!file.verdict;
+
+/** As `noteJudged`. No rule applies to the archive's own files. */
+export const noteVerdicts = (archive: Archive, files: readonly Subject[]): Promise<void> =>
+  noteJudged(archive, files.filter((file) => !isOfArchive(file)).map(({ info }) => info));
 
 export function outcome(file: Subject, result: Outcome["result"], reason?: string): Outcome {
   const { ino, size } = file.info;
@@ -145,7 +150,7 @@ export const survey = (
 
 /** All files of the volume. */
 export async function* surveyAll(archive: Archive): AsyncIterable<Survey> {
-  for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
+  for await (const entries of archive.volume.walk("committed_data_seq", START, FOREVER)) {
     yield await survey(archive, entries);
   }
 }

@@ -14,6 +14,7 @@ import type { InodeInfo, Position } from "../../../fs/live/volume.ts";
 import { loadedAhead } from "../../base/ahead.ts";
 import { newId } from "../../base/env.ts";
 import { isTargetFailure, survivable } from "../../base/errors.ts";
+import { restAfter, SHARE } from "../../base/pauses.ts";
 import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { replacingInodes } from "../state/name_notes.ts";
@@ -49,8 +50,6 @@ export interface PointResult {
 }
 
 const CHEAP_CENSUS_INODES = 20_000;
-/** A census gets a tenth of the time at most. */
-const CENSUS_PAUSE = 9;
 const BATCH = 1024;
 const MOST_TRIES = 8, PAUSE_MS = 200;
 
@@ -277,7 +276,7 @@ class PointWriter {
       last = await home.get("catalog.census");
     return last === null || last.inodes <= CHEAP_CENSUS_INODES ||
       Math.abs(clock.now() - last.at) >=
-        Math.max(CENSUS_PAUSE * last.tookMs, policy.catalog.everyMs);
+        Math.max(restAfter(last.tookMs, SHARE.background), policy.catalog.everyMs);
   }
 
   async #knownInodes(): Promise<InodeSet> {

@@ -14,7 +14,7 @@ import { DamageError, SpoolError } from "../../base/errors.ts";
 import type { Listed, SourceEntry, SourceListing } from "../../base/import_source.ts";
 import { escaped, Tables } from "../../base/tables.ts";
 import { lengthOf } from "../pack/sparse_map.ts";
-import { type OpenStream, openStream, type Stream } from "./streams.ts";
+import { type OpenStream, openStream, type Stream, UnpackError } from "./streams.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
 import type { TarHeader } from "./tar_headers.ts";
 import { membersOf, Named, type Names } from "./tar_listing.ts";
@@ -114,7 +114,7 @@ export class StreamListing extends Named implements SourceListing {
         await tar.requireEnd();
       } catch (e) {
         if (!(e instanceof FsError) || e instanceof SpoolError) throw e;
-        const rest = e instanceof DamageError && e.message.startsWith("it cannot be unpacked")
+        const rest = e instanceof UnpackError
           ? "what was imported from it may be damaged or incomplete"
           : "nothing behind that is imported";
         yield { where: name, problem: `${e.message.replace(`${name}: `, "")}: ${rest}` };

@@ -14,6 +14,9 @@ import { TAR_BLOCK } from "../pack/tar.ts";
 import { TO_READ } from "./directory.ts";
 import { isHeader } from "./tar_headers.ts";
 
+/** The decompressor has failed, so the bytes that it gave before may be wrong too. */
+export class UnpackError extends DamageError {}
+
 /** Each unpacks its standard input, in bounded memory. */
 const DECOMPRESSORS: Readonly<Record<string, readonly string[]>> = {
   "1f8b": ["gzip", "-dc"],
@@ -80,7 +83,7 @@ async function* outputOf(child: Deno.ChildProcess, feeding?: Promise<unknown>) {
   if (unread instanceof FsError) throw unread;
   if (success) return;
   const [line] = (await complaints).replace(/Enter passphrase:\s*/g, "").trim().split("\n");
-  throw new DamageError(`it cannot be unpacked (${line.slice(0, 300)})`);
+  throw new UnpackError(`it cannot be unpacked (${line.slice(0, 300)})`);
 }
 
 /** Throws if it is no tar stream, and no program makes one of it. */

@@ -5,6 +5,7 @@
  */
 
 import type { Position } from "../../../fs/live/volume.ts";
+import type { Problem } from "../../base/job_result.ts";
 import type { PointHead } from "../catalog/documents.ts";
 
 export interface HomeValues {
@@ -74,7 +75,12 @@ export interface HomeValues {
   "reclaim.at": number;
   "reclaim.resume": number | null;
   /** When the last pass began that read the whole catalog and listed all targets. */
-  "reclaim.audit": { readonly at: number; readonly tookMs: number };
+  "reclaim.audit": {
+    readonly at: number;
+    readonly tookMs: number;
+    /** What it has left undone. Older versions leave this out. */
+    readonly problems?: readonly StoredProblem[];
+  };
   /** When the keeper last read the whole catalog. */
   "verify.catalog": number;
   /** The keeper's last pass of each kind, if it has failed (verify/failed_passes.ts). */
@@ -107,6 +113,12 @@ export interface Moment {
 /** How far the rules with this key are applied to all files (copy/changed_rules.ts). */
 export interface RulesScan {
   readonly key: string;
+  /** The rules' `keep_online`, which is not in the key. Older versions leave out this and the next two. */
+  readonly keptOnline?: string | undefined;
+  /** The marks that this scan makes up for (rules.ts). */
+  readonly marks?: readonly string[];
+  /** Inodes that it has passed, and could not read. */
+  unread?: readonly number[];
   /** In data_seq. Null: it has ended. */
   next: Position | null;
   /** The bytes that it has asked to be read from buckets. */
@@ -143,6 +155,10 @@ export interface LockRound {
   /** Keys that are to be tried again. */
   readonly failed: readonly string[];
   readonly tampered: string | null;
+}
+
+export interface StoredProblem extends Pick<Problem, "subject" | "scope"> {
+  readonly text: string;
 }
 
 export interface FailedPass {
@@ -225,6 +241,8 @@ export interface Entry {
   readonly at: number;
   /** Bytes that it had read for copying. */
   readonly copied: number;
+  /** Grows while it copies files that can bring blocked writers room. Older agents leave it out. */
+  readonly stepsTowardRoom?: number;
   /** Bytes of the packs that it was storing. Agents of older versions leave it out. */
   readonly storing?: number;
   /** The lines of its first alerts. Agents of older versions leave out this and the next. */

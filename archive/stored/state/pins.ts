@@ -7,12 +7,13 @@
 
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
-import { EAGAIN, ENOENT } from "../../../format/errno.ts";
+import { EAGAIN, ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
 import type { Archive } from "./home.ts";
-import { isUnlinked } from "./inodes.ts";
-import { FOREVER, HELD, PINS, START } from "./queues.ts";
+import { changeAll, isUnlinked } from "./inodes.ts";
+import { FOREVER, HELD, PINS, REPINNED, START } from "./queues.ts";
 import { holdEndOf, holdLookup } from "./requests.ts";
 
 /** Entries of queues can have no value, so these stand beside them. */
@@ -51,6 +52,17 @@ export function pinning(info: InodeInfo, id: string, until: number): InodeChange
 export const unpinning = (info: InodeInfo): InodeChange => (
   { ino: info.ino, remove: [...PINS.entriesOf(info), PIN_ID] }
 );
+
+/**
+ * Stores changes of pins, and queues their inodes for the keeper. No walk of meta_seq meets a directory
+ * that keeps changing. On a full metadata device that walk has to do, since pins must still be removable.
+ */
+export async function changePins({ volume, random }: Archive, changes: readonly InodeChange[]) {
+  await changeAll(volume, changes);
+  const set = [REPINNED.entry(random.u32())];
+  await changeAll(volume, changes.map(({ ino }) => ({ ino, set }))).catch(nullFor(ENOSPC));
+  await volume.sync();
+}
 
 /** The attributes which say what was done for an inode that pins cover (stage/pinned.ts). */
 export const heldEntries = (words: readonly string[]) =>

@@ -105,6 +105,8 @@ export const IMPORTED = new Queue(173);
 export const PINS = new Queue(174);
 /** Files and directories that were dealt with because a pin covers them (stage/pinned.ts). */
 export const HELD = new Queue(175);
+/** Files and directories whose pin was set or removed, at random places. */
+export const REPINNED = new Queue(180);
 /** Directories with names that wait for a copy (name_notes.ts). */
 export const NAMED = new Queue(176);
 /** Records of stage requests, by when an agent must look at them next. */

@@ -5,6 +5,7 @@ import {
   parseForecast,
   parseWriterReport,
   type SpaceForecast,
+  WAITERS_PREFIX,
   type WriterReport,
   WRITERS_PREFIX,
 } from "../../../format/archive_space.ts";
@@ -18,20 +19,30 @@ export interface SpaceState {
   readonly forecast: SpaceForecast | null;
   /** By the name of the attribute. */
   readonly reports: ReadonlyMap<string, WriterReport>;
+  /** The same of long waits for offline data. */
+  readonly waiters: ReadonlyMap<string, WriterReport>;
 }
 
 export async function readSpaceState({ volume, home }: Archive): Promise<SpaceState> {
   const { xattrs } = await describeOne(volume, home.stateIno);
-  const reports = new Map<string, WriterReport>(), forecast = xattrs.get(FORECAST_XATTR);
-  for (const [name, value] of xattrs) {
-    const report = name.startsWith(WRITERS_PREFIX) && parseWriterReport(value);
-    if (report) reports.set(name, report);
-  }
-  return { forecast: forecast === undefined ? null : parseForecast(forecast), reports };
+  const forecast = xattrs.get(FORECAST_XATTR);
+  const reportsOf = (prefix: string) =>
+    new Map([...xattrs].flatMap(([name, value]) => {
+      const report = name.startsWith(prefix) && parseWriterReport(value);
+      return report ? [[name, report] as const] : [];
+    }));
+  return {
+    forecast: forecast === undefined ? null : parseForecast(forecast),
+    reports: reportsOf(WRITERS_PREFIX),
+    waiters: reportsOf(WAITERS_PREFIX),
+  };
 }
 
-export const freshReports = ({ clock }: Archive, { reports }: SpaceState): WriterReport[] =>
-  [...reports.values()].filter(({ at }) => Math.abs(clock.now() - at) < STALE_MS);
+export const isFresh = ({ clock }: Archive, { at }: WriterReport): boolean =>
+  Math.abs(clock.now() - at) < STALE_MS;
+
+export const freshReports = (archive: Archive, { reports }: SpaceState): WriterReport[] =>
+  [...reports.values()].filter((report) => isFresh(archive, report));
 
 /** They only seem to rest, since their writers are held back. Copying or releasing them gains nothing. */
 export async function filesBeingWritten(archive: Archive): Promise<Set<number>> {

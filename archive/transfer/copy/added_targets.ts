@@ -86,6 +86,6 @@ export async function addTargets(copies: Copies, packs: PackRecord[], names: rea
     const record = await copies.records.reread(id);
     if (record === null) continue;
     await copies.records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
-    copies.archive.monitor.extendedPacks++;
+    copies.archive.progress.extendedPacks++;
   }
 }

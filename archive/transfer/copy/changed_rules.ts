@@ -6,18 +6,23 @@
  * of buckets is only counted, and left to `rescan`.
  */
 
-import { bytesOfText } from "../../../format/text.ts";
+import type { Position } from "../../../fs/live/volume.ts";
+import { isOutdated } from "../../base/env.ts";
+import { type JobResult, NOTHING_DONE, problem } from "../../base/job_result.ts";
 import { isAtHand } from "../../base/target.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { survey } from "../../stored/copies/survey.ts";
-import { sha256Of } from "../../stored/pack/manifest.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import type { RulesScan } from "../../stored/state/home_values.ts";
+import { changeOne } from "../../stored/state/inodes.ts";
 import { START } from "../../stored/state/queues.ts";
+import { firstMarked, isOfRules, readMarks, rulesId } from "../../stored/state/rules.ts";
 import { judgedUpTo } from "./cursor.ts";
 import { requeue, type RequeueOptions } from "./requeue.ts";
 
 const FILES_PER_STEP = 20_000;
+/** Their numbers must fit into one attribute. With more, the scan waits for a repair. */
+const MOST_UNREAD = 2000;
 
 export interface RulesStatus {
   /** To all files. */
@@ -25,27 +30,49 @@ export interface RulesStatus {
   readonly held: RulesScan["held"];
 }
 
-/** The same for as long as every file keeps its copies. A target counts by its label, not by its name. */
-export async function rulesKey({ policy, home, targets }: Archive): Promise<string> {
-  const ids = await home.targetIds(targets.keys());
-  const rules = policy.rules.map((
-    { conditions, copies, release },
-  ) => [conditions, copies.map((name) => ids.get(name) ?? name).sort(), release]);
-  return sha256Of(bytesOfText(JSON.stringify([rules, policy.samFlags]))).slice(0, 16);
-}
-
-const begun = (key: string): RulesScan => (
-  { key, next: START, downloaded: 0, held: { files: 0, bytes: 0 } }
-);
-
-export const noteApplied = ({ home }: Archive, key: string): Promise<void> =>
-  home.set("copy.rules", { ...begun(key), next: null });
+const NONE_HELD = { files: 0, bytes: 0 };
 
 /** Where no keeper has noted any rules, no change is known. */
 export async function rulesStatus(archive: Archive): Promise<RulesStatus> {
-  const key = await rulesKey(archive), scan = await archive.home.get("copy.rules");
-  if (scan?.key === key) return { areApplied: scan.next === null, held: scan.held };
-  return { areApplied: scan === null, held: begun(key).held };
+  const scan = await archive.home.get("copy.rules");
+  if (scan === null || !isOfRules(scan, await rulesId(archive))) {
+    return { areApplied: scan === null, held: NONE_HELD };
+  }
+  const hasEnded = scan.next === null && !scan.unread?.length;
+  return { areApplied: hasEnded && (await readMarks(archive)).length === 0, held: scan.held };
+}
+
+/** Makes these rules the volume's. From then on, processes with other rules leave marks. */
+export async function beginFullScan(archive: Archive, downloaded = 0): Promise<RulesScan> {
+  const marks = await readMarks(archive);
+  const scan = { ...await rulesId(archive), marks, next: START, downloaded, held: NONE_HELD };
+  await archive.home.set("copy.rules", scan);
+  return scan;
+}
+
+/** Does nothing if another process has put other rules in the place of the scan's meanwhile. */
+export async function endScan({ volume, home }: Archive, scan: RulesScan): Promise<void> {
+  if (!isOfRules((await home.get("copy.rules"))!, scan)) return;
+  await home.set("copy.rules", { ...scan, marks: [], next: null });
+  if (scan.marks?.length) await changeOne(volume, { ino: home.stateIno, remove: scan.marks });
+}
+
+/** The scan that is under way, a new one if any files may have been judged otherwise, or the last. */
+async function currentScan(archive: Archive): Promise<RulesScan> {
+  const last = await archive.home.get("copy.rules");
+  if (last === null || !isOfRules(last, await rulesId(archive))) {
+    return await beginFullScan(archive);
+  }
+  // Older versions leave no marks, so what they did under other rules is not known.
+  if (last.keptOnline === undefined) return await beginFullScan(archive, last.downloaded);
+  // New marks wait for the end of a scan, which would otherwise never come beside a host with other rules.
+  const marks = last.next === null ? await readMarks(archive) : [];
+  if (marks.length === 0) return last;
+  // Files that were left out must not be counted twice.
+  if (last.held.files > 0) return await beginFullScan(archive, last.downloaded);
+  const scan = { ...last, marks, next: { seq: firstMarked(marks), ino: 0 } };
+  await archive.home.set("copy.rules", scan);
+  return scan;
 }
 
 /** Counts in `scan` what it allows and what it does not. */
@@ -67,25 +94,38 @@ function allowance({ targets, policy }: Archive, copies: Copies, scan: RulesScan
   };
 }
 
-/** Takes one step if the rules have changed. Returns whether more are needed. */
-export async function applyChangedRules(archive: Archive): Promise<boolean> {
-  const { home, volume } = archive, key = await rulesKey(archive);
-  const before = await home.get("copy.rules"),
-    scan = before?.key === key ? { ...before } : begun(key);
-  if (scan.next === null) return false;
-  const walk = volume.walk("data_seq", scan.next, (await judgedUpTo(archive)).seq);
+async function judgeAgain(archive: Archive, scan: RulesScan, entries: readonly { ino: number }[]) {
+  const found = await survey(archive, entries);
+  scan.unread = [...new Set([...scan.unread ?? [], ...found.unreadable.map(({ ino }) => ino)])];
+  if (scan.unread.length > MOST_UNREAD) throw found.unreadable[0].error;
+  await requeue(archive, found, allowance(archive, await Copies.of(archive), scan));
+}
+
+/** Returns where the next step begins, or null at the end. */
+async function step(archive: Archive, scan: RulesScan, from: Position): Promise<Position | null> {
   let walked = 0;
-  scan.next = null;
+  // The plain index leaves out the files that somebody is changing just now.
+  const walk = archive.volume.walk("committed_data_seq", from, (await judgedUpTo(archive)).seq);
   for await (const entries of walk) {
-    const options = allowance(archive, await Copies.of(archive), scan);
-    await requeue(archive, await survey(archive, entries), options);
-    if ((walked += entries.length) < FILES_PER_STEP) continue;
-    scan.next = { seq: entries.at(-1)!.seq, ino: entries.at(-1)!.ino + 1 };
-    break;
+    await judgeAgain(archive, scan, entries);
+    walked += entries.length;
+    const { seq, ino } = entries.at(-1)!;
+    if (walked >= FILES_PER_STEP || isOutdated(archive)) return { seq, ino: ino + 1 };
   }
-  // `rescan` may have done all of it meanwhile.
-  if (JSON.stringify(await home.get("copy.rules")) === JSON.stringify(before)) {
-    await home.set("copy.rules", scan);
-  }
-  return scan.next !== null;
+  return null;
+}
+
+export async function applyChangedRules(archive: Archive): Promise<JobResult> {
+  const { home } = archive, before = await currentScan(archive), { next, unread = [] } = before;
+  if (next === null && unread.length === 0) return NOTHING_DONE;
+  const scan: RulesScan = { ...before, unread: [] };
+  if (unread.length > 0) await judgeAgain(archive, scan, unread.map((ino) => ({ ino })));
+  if (next !== null) scan.next = await step(archive, scan, next);
+  // `rescan` may have done all of it meanwhile, or another process have begun with other rules.
+  if (JSON.stringify(await home.get("copy.rules")) !== JSON.stringify(before)) return NOTHING_DONE;
+  await (scan.next === null ? endScan(archive, scan) : home.set("copy.rules", scan));
+  const problems = scan.unread!.slice(0, 1).map((ino) =>
+    problem("judging files", "file", `cannot apply the rules to inode ${ino}: it cannot be read`)
+  );
+  return { progress: scan.next === null ? "some" : "more", problems };
 }

@@ -37,6 +37,7 @@ import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { currentStamp, type Stamp } from "../../stored/state/stamp.ts";
 import { Origins } from "../read/origins.ts";
+import { freedByRelease } from "../space/release.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
 import { FileCopy } from "./file_copy.ts";
 import { type Contents, importedContents, readSmallImported, volumeContents } from "./contents.ts";
@@ -45,7 +46,14 @@ import { Pacer } from "./pacer.ts";
 import { unchangedPieces } from "./unchanged.ts";
 import { retryNames, tryingAgain } from "../../stored/copies/retries.ts";
 import { stageFile } from "../stage/stage_file.ts";
-import { nameOf, outcome, type Subject, survey, type Tell } from "../../stored/copies/survey.ts";
+import {
+  nameOf,
+  noteVerdicts,
+  outcome,
+  type Subject,
+  survey,
+  type Tell,
+} from "../../stored/copies/survey.ts";
 import { filesBeingWritten } from "../../stored/state/space.ts";
 import type { Fetched } from "../read/piece.ts";
 import { recordedStamp } from "../../stored/copies/earlier_inodes.ts";
@@ -66,9 +74,13 @@ export class Copier implements AsyncDisposable {
   readonly packs: OpenPacks;
   /** Why sources could not be read, by the numbers of their imports. They are not tried again. */
   readonly awaySources = new Map<number, string>();
+  /** Whether existing packs have got further targets, which only a repair copies them to. */
+  hasExtendedPacks = false;
   readonly #reader = new CutReader();
   readonly #pacer: Pacer;
   #changes: InodeChange[] = [];
+  /** The files of this batch that need no new pack. */
+  readonly #passed: Subject[] = [];
   /** The copies whose last pieces are still being read. One that fails the whole pass stays. */
   readonly #ending = new Set<Promise<void>>();
   /** Ends all reading, when one of those has failed so or the copier is disposed of. */
@@ -123,7 +135,7 @@ export class Copier implements AsyncDisposable {
     const packs = await packsToExtend(copies, file);
     if (packs === null) return false;
     await addTargets(copies, packs, file.verdict!.copies);
-    return true;
+    return this.hasExtendedPacks = true;
   }
 
   /**
@@ -138,6 +150,7 @@ export class Copier implements AsyncDisposable {
   async #endBatch(): Promise<void> {
     await this.packs.closeAside();
     await Promise.all(this.#ending);
+    await noteVerdicts(this.agent, this.#passed.splice(0));
     await changeAll(this.agent.volume, this.#changes.splice(0));
     await this.packs.closeOld();
   }
@@ -224,7 +237,7 @@ export class Copier implements AsyncDisposable {
   async #copySmall(file: Subject, contents: Uint8Array): Promise<void> {
     const pack = await this.packs.roomFor(file.verdict!.copies, contents.length);
     await new FileCopy(this.agent, file).add(pack, wholeCut(contents.length), contents);
-    await this.#pacer.count(contents.length);
+    await this.#count(file, contents.length);
   }
 
   async #copyImported(file: Subject, origin: Origin, copies: Copies): Promise<void> {
@@ -258,7 +271,7 @@ export class Copier implements AsyncDisposable {
   /** Stores the parts of the file that the targets do not have yet. It returns when the last has begun. */
   async #beginPieces(file: Subject, copies: Copies, contents: Contents, isChanging: boolean) {
     const { agent, packs } = this, { info } = file, names = file.verdict!.copies;
-    const read = (cut: Cut) => this.#counted(contents.read(cut));
+    const read = (cut: Cut) => this.#counted(file, contents.read(cut));
     const pieceLimit = packs.pieceLimit(names);
     let ranges: Promise<Range[]> | undefined;
     const dataRanges = () => ranges ??= Array.fromAsync(contents.dataRanges());
@@ -304,7 +317,7 @@ export class Copier implements AsyncDisposable {
     for (const piece of old) {
       const pack = await this.packs.roomFor(names, piece.length), { offset, bytes } = piece;
       const add: AddPiece = ({ ranges, data }) =>
-        copy.add(pack, { offset, bytes, ranges }, this.#counted(data));
+        copy.add(pack, { offset, bytes, ranges }, this.#counted(file, data));
       if (online === null || await online.stateOf(piece) !== "online") {
         await fetcher.fetch(piece, add);
       } else {
@@ -338,17 +351,26 @@ export class Copier implements AsyncDisposable {
     });
   }
 
-  async *#counted(data: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+  async *#counted(file: Subject, data: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     for await (const chunk of data) {
       this.#throwIfStopped();
-      await this.#pacer.count(chunk.length);
+      await this.#count(file, chunk.length);
       yield chunk;
     }
+  }
+
+  #count(file: Subject, bytes: number): Promise<void> | undefined {
+    this.agent.progress.noteWorkOn({
+      dataSeq: file.info.dataSeq,
+      freeableBytes: freedByRelease(file),
+    });
+    return this.#pacer.count(bytes);
   }
 
   // ---- files that go into no pack ----
 
   #pass(file: Subject): void {
+    this.#passed.push(file);
     this.#dequeue(file);
     const isExcluded = file.verdict!.copies.length === 0;
     this.tell(

@@ -9,6 +9,7 @@ import type { InodeInfo, Position } from "../../../fs/live/volume.ts";
 import { loadedAhead } from "../../base/ahead.ts";
 import { isOutdated } from "../../base/env.ts";
 import { isTargetFailure } from "../../base/errors.ts";
+import { type JobResult, type Problem, problem } from "../../base/job_result.ts";
 import type { Agent } from "../agent.ts";
 import { Dispatcher, type Due } from "../nodes/dispatcher.ts";
 import type { Member } from "../nodes/member.ts";
@@ -26,7 +27,13 @@ import { copyImported } from "./imported.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
 import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../../stored/copies/retries.ts";
-import { nameOf, type Outcome, type Subject, survey } from "../../stored/copies/survey.ts";
+import {
+  nameOf,
+  noteVerdicts,
+  type Outcome,
+  type Subject,
+  survey,
+} from "../../stored/copies/survey.ts";
 import { InodeSet } from "../../stored/catalog/inode_set.ts";
 import type { Pressure } from "../space/pressure.ts";
 
@@ -46,19 +53,28 @@ export interface PassOptions {
   readonly pressure?: Pick<Pressure, "isHigh" | "isUrgent" | "hasWriters">;
 }
 
-/** Returns whether files are left: they have not settled, or the configuration has changed. */
-export async function copyPass(agent: Agent, options: PassOptions): Promise<boolean> {
+export interface PassResult extends JobResult {
+  /** Files are left that have not rested for `settleMs`. */
+  readonly hasUnsettled: boolean;
+}
+
+export async function copyPass(agent: Agent, options: PassOptions): Promise<PassResult> {
   using _lock = await agent.spool.lock(`copy-${agent.id}`);
+  const stamped = agent.progress.stampedFiles;
   for (;;) {
     const team = options.member && new Team(agent, options.member);
     await copyPassed(agent, options.retriesAll ? FOREVER : agent.clock.now(), team);
-    const hasUnsettled = await copyChanged(agent, options, team);
-    if (isOutdated(agent)) return true;
+    const { oldest, ...changed } = await copyChanged(agent, options, team);
+    if (isOutdated(agent)) return { ...changed, progress: "more" };
     if (team?.isCalledOff()) continue;
     const yieldsWhenFull = team !== undefined;
-    if (await copyImported(agent, logFailure(agent), { yieldsWhenFull })) continue;
-    await watchFailures(agent);
-    return hasUnsettled;
+    const imported = await copyImported(agent, logFailure(agent), { yieldsWhenFull });
+    const hasCopied = agent.progress.stampedFiles > stamped;
+    return {
+      progress: imported.progress === "none" && hasCopied ? "some" : imported.progress,
+      problems: [...changed.problems, ...imported.problems, ...await failingFiles(agent, oldest)],
+      hasUnsettled: changed.hasUnsettled,
+    };
   }
 }
 
@@ -190,7 +206,7 @@ async function* changedFrom(
   }
 }
 
-async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Promise<boolean> {
+async function copyChanged(agent: Agent, options: PassOptions, team?: Team) {
   const { volume, monitor, clock } = agent, { pressure } = options, began = clock.now();
   const settleMs = pressure?.isHigh ? 0 : options.settleMs;
   await using cursor = new Cursor(agent, await copyCursor(agent));
@@ -213,6 +229,8 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Pro
   for await (const { entries, committedSeq, files, above, unreadable: [broken] } of batches) {
     await notePlaces(agent, above);
     const { files: needy, copies } = await needyOf(agent, files, committedSeq);
+    // The cursor passes the others on this verdict alone.
+    await noteVerdicts(agent, [...new Set(files).difference(new Set(needy))]);
     if (needy.length > 0 && (oldest === null || !cursor.isHeld)) {
       oldest = oldestOf(needy);
       monitor.since.oldestUncopied = Math.min(oldest!, noted ?? Infinity);
@@ -235,8 +253,6 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Pro
   }
   await packs.finish();
   await cursor.moveTo(packs.stampedUpTo);
-  if (trouble === null) monitor.clear("reading inodes");
-  else monitor.raise("reading inodes", trouble);
   if (!cursor.isHeld) oldest = oldestOf(unsettled);
   await copyChanging(agent, logFailure(agent));
   // The look can chase a writer on another node for minutes, while nothing is copied or freed.
@@ -244,8 +260,9 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Pro
   const mayCopy = () => pressure?.hasWriters === true && !packs.areAllBlocked;
   await noteChanges(agent, () => mayCopy() && Math.abs(clock.now() - copiedAt) > mostMs);
   const times = [oldest, await oldestNote(agent)].filter((time) => time !== null);
-  monitor.since.oldestUncopied = times.length > 0 ? Math.min(...times) : null;
-  return unsettled.length > 0;
+  monitor.since.oldestUncopied = oldest = times.length > 0 ? Math.min(...times) : null;
+  const problems = trouble === null ? [] : [problem("reading inodes", "file", trouble)];
+  return { hasUnsettled: unsettled.length > 0, oldest, problems };
 }
 
 /**
@@ -265,18 +282,18 @@ async function settledOf(archive: Archive, files: Subject[], settleMs: number, s
   return files.slice(0, first);
 }
 
-/** An alert stands while files fail. */
-async function watchFailures(archive: Archive): Promise<void> {
+/** `oldest`: the time of the earliest other change that has no copy. */
+async function failingFiles(archive: Archive, oldest: number | null): Promise<Problem[]> {
   const { monitor, volume } = archive;
   for await (const entries of TO_COPY.walk(volume, FOREVER, { seq: 1, ino: 0 })) {
     const failing = (await survey(archive, entries)).files.filter(({ info }) => failureOf(info));
     if (failing.length === 0) break;
     const times = failing.map(({ info }) => failureOf(info)!.since);
-    monitor.since.oldestUncopied = Math.min(monitor.since.oldestUncopied ?? Infinity, ...times);
+    monitor.since.oldestUncopied = Math.min(oldest ?? Infinity, ...times);
     const line = `files cannot be copied, such as ${
       nameOf(failing[0])
     }: see \`scoutfs archive status\``;
-    return monitor.raise("copying files", line);
+    return [problem("copying files", "file", line)];
   }
-  monitor.clear("copying files");
+  return [];
 }

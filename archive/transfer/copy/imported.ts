@@ -4,6 +4,7 @@
  */
 
 import type { Volume } from "../../../fs/live/volume.ts";
+import { type JobResult, NOTHING_DONE, problem } from "../../base/job_result.ts";
 import type { Agent } from "../agent.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { survey, type Tell } from "../../stored/copies/survey.ts";
@@ -20,21 +21,18 @@ const nextImport = async (volume: Volume, seq: number): Promise<number | null> =
   (await IMPORTED.head(volume, FOREVER, { seq, ino: 0 })).at(0)?.seq ?? null;
 
 /**
- * One turn. Returns whether another should follow at once. `yieldsWhenFull`: it ends early while the data
- * device is above its watermark, since only the copying of other files can make room.
+ * One turn. `yieldsWhenFull`: it ends early while the data device is above its watermark,
+ * since only the copying of other files can make room.
  */
 export async function copyImported(
   agent: Agent,
   tell: Tell,
   { yieldsWhenFull }: { yieldsWhenFull: boolean },
-): Promise<boolean> {
-  const { volume, clock, policy, monitor } = agent, began = clock.now();
+): Promise<JobResult> {
+  const { volume, clock, policy, progress } = agent, began = clock.now();
   let nr = await nextImport(volume, 0);
-  if (nr === null) {
-    monitor.clear(ALERT);
-    return false;
-  }
-  const copied = monitor.done.copied.files, turnMs = Math.max(policy.settleMs, LEAST_TURN_MS);
+  if (nr === null) return NOTHING_DONE;
+  const copied = progress.stampedFiles, turnMs = Math.max(policy.settleMs, LEAST_TURN_MS);
   const isOver = () => Math.abs(clock.now() - began) >= turnMs || isOutdated(agent);
   let isFull = false, away: string | null = null;
   await using copier = new Copier(agent, tell, isOver);
@@ -52,8 +50,9 @@ export async function copyImported(
   }
   const hasMore = isOver() && !isFull;
   await copier.packs.finish();
-  if (away === null) monitor.clear(ALERT);
-  else monitor.raise(ALERT, `imported files wait: ${away}`);
-  // A turn that has copied nothing would only meet the same trouble again.
-  return hasMore && monitor.done.copied.files > copied;
+  return {
+    // A turn that has copied nothing would only meet the same trouble again.
+    progress: progress.stampedFiles === copied ? "none" : hasMore ? "more" : "some",
+    problems: away === null ? [] : [problem(ALERT, "file", `imported files wait: ${away}`)],
+  };
 }

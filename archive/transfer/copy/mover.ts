@@ -4,6 +4,7 @@
  * Invariant: it judges each file itself, as any copying does. A job only says where to look.
  */
 
+import { readSpaceState } from "../../stored/state/space.ts";
 import type { Agent } from "../agent.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../../stored/copies/copies.ts";
@@ -59,6 +60,7 @@ export class Mover {
 
   async #copy(copier: Copier, job: Job): Promise<void> {
     const { agent } = this, { files } = await survey(agent, inodesOf(job));
+    agent.progress.backlog = (await readSpaceState(agent)).forecast?.backlog ?? null;
     const isHere = (name: string) => !(agent.targets.get(name) instanceof ElsewhereTarget);
     const ours = files.filter((file) =>
       file.info.dataSeq <= job.seq && file.info.offlineBlocks === 0 &&

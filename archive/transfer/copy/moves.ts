@@ -19,6 +19,7 @@ import { areRulesAlikeBelow } from "../../base/policy/policy.ts";
 import { type Archive, isInHome, PREFIX } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import { MOVED } from "../../stored/state/queues.ts";
+import { ALL_FILES, noteJudged } from "../../stored/state/rules.ts";
 
 const PLACE = `${PREFIX}place`;
 /** `SERIAL/PLACE`: the directory is steady from that serial number of the catalog on. */
@@ -121,6 +122,8 @@ const isNoted = (dir: InodeInfo): boolean =>
 
 /** Records where the directories are, and queues those whose files may have come under other rules. */
 export async function notePlaces(archive: Archive, dirs: readonly InodeInfo[]): Promise<void> {
+  const isMoved = (dir: InodeInfo) => hasPlace(dir) && presentPlace(dir) !== dir.xattrs.get(PLACE);
+  if (dirs.some(isMoved)) await noteJudged(archive, ALL_FILES);
   if (!archive.policy.rules.some((rule) => rule.usesPath)) return;
   const noting = new Noting(archive, dirs);
   for (const dir of dirs) if (!isNoted(dir)) await noting.note(dir);

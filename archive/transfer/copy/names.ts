@@ -7,8 +7,9 @@
 
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Link } from "../../../fs/live/volume.ts";
+import { POLL, pollAfter } from "../../base/pauses.ts";
 import { Copies } from "../../stored/copies/copies.ts";
-import { LEAST_PAUSE_MS, MAX_PAUSE_MS } from "../../stored/copies/retries.ts";
+import { MAX_PAUSE_MS } from "../../stored/copies/retries.ts";
 import { type Subject, subjectsOf } from "../../stored/copies/survey.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
@@ -30,7 +31,7 @@ export interface Waiting {
 /** The pause grows with the wait, so that the backlog of a target that is away is seldom read. */
 function reviewTime({ clock, policy }: Archive, notes: readonly NameNote[]): number {
   const now = clock.now(), waited = now - Math.min(now, ...notes.map(({ since }) => since));
-  return now + Math.min(Math.max(policy.settleMs, LEAST_PAUSE_MS, waited), MAX_PAUSE_MS);
+  return now + pollAfter(POLL.uncopiedFile, Math.max(policy.settleMs, waited));
 }
 
 export async function noteNames(archive: Archive, waiting: readonly Waiting[]): Promise<void> {

@@ -17,6 +17,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeChange, Link, Position, Volume } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { SpoolError, survivable } from "../../base/errors.ts";
+import { noteJudged } from "../../stored/state/rules.ts";
 import type { Agent } from "../agent.ts";
 import { dataKeyOf } from "../../stored/pack/editions.ts";
 import { beginPackFile } from "../../stored/pack/pack_file.ts";
@@ -458,8 +459,10 @@ export class OpenPacks implements AsyncDisposable {
 
   /** Also a file that has changed since: a restore gives it its last copied contents. */
   async #stamp({ files, unfinished }: ClosedPack): Promise<void> {
-    const { volume, monitor } = this.agent;
+    const { volume, monitor, progress } = this.agent;
     files.sort((a, b) => a.outcome.ino - b.outcome.ino);
+    const stamps = files.map(({ stamp }) => stamp);
+    await noteJudged(this.agent, stamps);
     for (let i = 0; i < files.length; i += STAMP_BATCH) {
       const batch = files.slice(i, i + STAMP_BATCH);
       this.#requireUnreclaimed(batch);
@@ -467,10 +470,12 @@ export class OpenPacks implements AsyncDisposable {
       const changes = batch.map((file) => rivals.get(file.outcome.ino) ?? changeOf(file));
       (await volume.change(changes)).forEach((failure, k) => {
         if (failure?.errno === ENOENT) return;
-        const { outcome, storedBytes } = batch[k];
+        const { outcome, storedBytes, stamp: { dataSeq, size }, lastUse } = batch[k];
         if (failure) {
           throw new FsError(failure.errno, `stamping ${outcome.path}: ${failure.message}`);
         }
+        progress.stampedFiles++;
+        progress.noteWorkOn({ dataSeq, freeableBytes: lastUse === null ? 0 : size });
         monitor.done.copied.files++;
         monitor.stampedBytes += storedBytes;
         this.tell(outcome);
@@ -482,6 +487,8 @@ export class OpenPacks implements AsyncDisposable {
           .map(({ outcome: { ino }, changedAt }) => ({ ino, changedAt })),
       );
     }
+    // A scan may have passed these files before they had their stamps.
+    await noteJudged(this.agent, stamps);
     await changeAll(
       volume,
       [...unfinished].map(([ino, pieces]) => ({ ino, set: unfinishedAttributes(pieces) })),

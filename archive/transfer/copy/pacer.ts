@@ -12,7 +12,7 @@ export class Pacer {
   #sleeping: Promise<void> | undefined;
 
   constructor(private readonly env: ArchiveEnv) {
-    this.#bytes = env.monitor.done.copied.bytes;
+    this.#bytes = env.progress.readBytes;
     this.#at = env.clock.now();
   }
 
@@ -21,8 +21,9 @@ export class Pacer {
     // Callers that slept side by side would each get the whole rate.
     if (this.#sleeping) return this.#sleeping.then(() => this.count(bytes));
     // A new rate holds at once, also within a file of terabytes.
-    const { monitor, clock } = this.env, { copyRate } = policyInForce(this.env);
-    const total = monitor.done.copied.bytes += bytes;
+    const { monitor, progress, clock } = this.env, { copyRate } = policyInForce(this.env);
+    monitor.done.copied.bytes += bytes;
+    const total = progress.readBytes += bytes;
     if (copyRate === Infinity) return void (this.#bytes = total);
     const now = clock.now(), passed = Math.max(0, now - this.#at);
     const owed = 1000 * (total - this.#bytes) / copyRate;

@@ -20,7 +20,13 @@ import { addTargets, packsToExtend } from "./added_targets.ts";
 import { judgedUpTo } from "./cursor.ts";
 import { hasPlace, notePlaces } from "./moves.ts";
 import { placeForReleasing } from "../space/release.ts";
-import { type Subject, subjectsOf, type Survey, surveyTrees } from "../../stored/copies/survey.ts";
+import {
+  noteVerdicts,
+  type Subject,
+  subjectsOf,
+  type Survey,
+  surveyTrees,
+} from "../../stored/copies/survey.ts";
 
 const isQueued = (info: InodeInfo): boolean => TO_COPY.has(info) || awaitsItsImport(info);
 
@@ -71,6 +77,7 @@ export async function requeue(
     } else if (isBefore({ seq: dataSeq, ino }, judged) && !isQueued(file.info)) await queue(file);
   }
   if (dryRun) return queued;
+  await noteVerdicts(archive, files);
   for (const [pack, names] of extended) await addTargets(copies, [pack], names);
   await notePlaces(archive, above);
   await changeAll(archive.volume, changes);

@@ -6,14 +6,15 @@
 import type { ReadingEnv } from "../../base/env.ts";
 import { DamageError, isTargetFailure } from "../../base/errors.ts";
 import { firstReadable } from "../../base/first_readable.ts";
+import { restAfter, SHARE } from "../../base/pauses.ts";
 import { byReadCost, type Target } from "../../base/target.ts";
 import { Editions } from "../../stored/copies/editions.ts";
 import { type CopyLocation, packsOn } from "../../stored/copies/listing.ts";
 import type { KnownCopies } from "../read/fetch.ts";
 import type { Inventory } from "./inventory.ts";
 
-/** A target that has failed is tried last for so long, or for so many times what the failure took. */
-const SHUNNED_MS = 60_000, SHUNNED_TIMES = 10;
+/** A target that has failed is tried last for so long at least. */
+const SHUNNED_MS = 60_000;
 const MOST_REMEMBERED = 4096;
 
 export type UseInventory = <T>(work: (inventory: Inventory) => Promise<T>) => Promise<T>;
@@ -50,7 +51,7 @@ export class ListedCopies implements KnownCopies {
       try {
         return await read(copy);
       } catch (e) {
-        const at = clock.now(), ms = Math.max(SHUNNED_MS, SHUNNED_TIMES * (at - began));
+        const at = clock.now(), ms = Math.max(SHUNNED_MS, restAfter(at - began, SHARE.background));
         // A cartridge that is away says nothing of the others.
         const isAway = isTargetFailure(e, "unavailable") && target.media === undefined;
         if (isAway) this.#failures.set(target, { at, ms });

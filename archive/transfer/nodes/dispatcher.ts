@@ -147,8 +147,8 @@ export class Dispatcher {
   }
 
   #lostAmong(movers: ReadonlySet<string>): Set<string> {
-    const { member, archive: { monitor } } = this, before = this.#progress;
-    const own = { copied: monitor.done.copied.bytes, storing: monitor.storingBytes };
+    const { member, archive: { progress } } = this, before = this.#progress;
+    const own = { copied: progress.readBytes, storing: progress.storingBytes };
     const lost = new Set<string>();
     this.#progress = new Map();
     for (const id of movers) {

@@ -184,10 +184,12 @@ export class Member implements AsyncDisposable {
   }
 
   get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince" | "lacksBytes" | "lacksRoom">> {
-    const { clock, monitor: { alerts, since: { oldestWaiter } } } = this.archive;
+    const { clock, monitor, progress: { oldestWaiterAt: oldestWaiter } } = this.archive;
     const isLong = oldestWaiter !== null && clock.now() - oldestWaiter >= TOLD_WAIT_MS;
     return {
-      alerts: [...alerts.values().take(MAX_ALERTS)].map((line) => line.slice(0, MAX_ALERT_CHARS)),
+      alerts: [...monitor.alerts.values().take(MAX_ALERTS)].map((line) =>
+        line.slice(0, MAX_ALERT_CHARS)
+      ),
       waitingSince: isLong ? oldestWaiter : null,
       lacksBytes: this.first.staging.lackAt(clock.now()),
       lacksRoom: this.first.staging.lacksRoomAt(clock.now()),
@@ -214,8 +216,9 @@ export class Member implements AsyncDisposable {
       isBusy: term > 0 || this.hasJobs,
       beat: ++this.#beat,
       at: archive.clock.now(),
-      copied: archive.monitor.done.copied.bytes,
-      storing: archive.monitor.storingBytes,
+      copied: archive.progress.readBytes,
+      stepsTowardRoom: archive.progress.stepsTowardRoom,
+      storing: archive.progress.storingBytes,
       knowsRequests: true,
       ...this.#troubles,
     });

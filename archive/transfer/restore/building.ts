@@ -91,20 +91,17 @@ export class Building {
   }
 
   countRestored(path: string, bytes: number): void {
-    const { restored } = this.env.monitor.done;
+    const { monitor } = this.env;
     this.counts.restored++;
     this.counts.bytes += bytes;
-    restored.files++;
-    restored.bytes += bytes;
+    monitor.done.restored.files++;
+    monitor.done.restored.bytes += bytes;
     this.tell("restored", path, this.orders.workshop === null ? "would be restored" : "restored");
   }
 
   /** It is no longer part of the work ahead. */
   forgo(item: Item | null): void {
-    const { expected } = this.env.monitor;
-    if (expected === null) return;
-    expected.files--;
-    expected.bytes -= item === null ? 0 : bytesOf(item);
+    this.env.monitor.forgo(item === null ? 0 : bytesOf(item));
   }
 
   tell(kind: Outcome, path: string, message: string): void {

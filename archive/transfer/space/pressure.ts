@@ -3,6 +3,7 @@
  * for them to settle, and without rests once it is short.
  */
 
+import { restAfter, SHARE } from "../../base/pauses.ts";
 import type { Agent } from "../agent.ts";
 import { releasableBytes } from "./release.ts";
 
@@ -10,16 +11,18 @@ import { releasableBytes } from "./release.ts";
 const LEAST_MEMORY_MS = 10_000, MOST_MEMORY_MS = 600_000;
 /** Of the device. A slower filling leaves the watermarks time enough. */
 const LEAST_GROWTH = 0.01;
-/** Counting what can be released reads the queue and commits, and gets a twentieth of the time. */
-const COUNTING_REST = 19;
+/** Longer than staged files are spared. */
+const STUCK_MS = 90_000;
 
 export class Pressure {
-  /** Releasing did not get below the watermark. */
-  isShort = false;
   /** Some mount holds its writers back. */
   hasWriters = false;
-  /** What the watermarks have released in all. Not what was just staged: readers take that again. */
+  /**
+   * What the watermarks have released for writers in all, and the room that those had after the last
+   * time. Neither the refilling of the reserve counts, nor what was just staged: readers take that again.
+   */
   freedBytes = 0;
+  roomAfterRelease = 0;
   /** When the device last filled, or writers were held back. */
   busyAt = 0;
   /** The shares of the device that were written since this began, in all. */
@@ -28,6 +31,28 @@ export class Pressure {
   #growth = 0;
   #last: { at: number; taken: number } | null = null;
   #counted = { at: 0, restMs: 0 };
+  /** Since when the device has been short without any release, and the count of released bytes then. */
+  #short: { since: number; releasedBytes: number } | null = null;
+
+  constructor(private readonly stuckMs = STUCK_MS) {}
+
+  /** After each pass of releasing. */
+  noteRelease({ clock, progress: { releasedBytes } }: Agent, isShort: boolean): void {
+    if (!isShort) this.#short = null;
+    else if (this.#short?.releasedBytes !== releasedBytes) {
+      this.#short = { since: clock.now(), releasedBytes };
+    }
+  }
+
+  /** Releasing did not get below the watermark. */
+  get isShort(): boolean {
+    return this.#short !== null;
+  }
+
+  /** It has also freed nothing for a while. */
+  isStuckAt(now: number): boolean {
+    return this.#short !== null && now - this.#short.since >= this.stuckMs;
+  }
 
   get isHigh(): boolean {
     return this.isUrgent || this.#isFilling;
@@ -42,9 +67,9 @@ export class Pressure {
    * Releasing must be able to make room for that.
    */
   async look(agent: Agent): Promise<void> {
-    const { volume, clock, monitor, policy: { settleMs, release } } = agent;
+    const { volume, clock, progress, policy: { settleMs, release } } = agent;
     const { total, free } = await volume.dataSpace(), at = clock.now(), used = total - free;
-    const taken = used + monitor.done.released.bytes, last = this.#last ?? { at, taken };
+    const taken = used + progress.releasedBytes, last = this.#last ?? { at, taken };
     const memoryMs = Math.min(Math.max(settleMs, LEAST_MEMORY_MS), MOST_MEMORY_MS);
     const remembered = this.#growth * Math.exp(-Math.abs(at - last.at) / memoryMs);
     this.#growth = Math.min(Math.max(0, remembered + taken - last.taken), total);
@@ -56,7 +81,8 @@ export class Pressure {
     if (!mayOverflow || this.isUrgent || excess > used) this.#isFilling = mayOverflow;
     else if (Math.abs(at - this.#counted.at) >= this.#counted.restMs) {
       this.#isFilling = await releasableBytes(agent, excess) < excess;
-      this.#counted = { at, restMs: COUNTING_REST * Math.abs(clock.now() - at) };
+      // Counting reads the queue, and commits.
+      this.#counted = { at, restMs: restAfter(Math.abs(clock.now() - at), SHARE.estimate) };
     }
   }
 }

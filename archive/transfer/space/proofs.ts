@@ -59,9 +59,9 @@ export class Proofs {
     const { agent, copies } = this, shared = stamp!.pieces.filter(({ within }) => within);
     const version = `${stamp!.dataSeq} ${stamp!.dataVersion}`;
     if (shared.length === 0 || info.xattrs.get(READ_BACK) === version) return null;
-    const onData = (bytes: number) => {
+    const onData = () => {
       agent.signal.throwIfAborted();
-      agent.monitor.readBackBytes += bytes;
+      agent.progress.noteWorkOn({ dataSeq: info.dataSeq, freeableBytes: info.size });
     };
     for (const piece of shared) {
       const record = (await copies.records.get(piece.pack))!;

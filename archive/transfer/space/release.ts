@@ -21,13 +21,20 @@ import { timeText } from "../../base/policy/times.ts";
 import { isDamaged, REPAIR_ADVICE } from "../../stored/state/damage.ts";
 import { changeAll, describeOne, millisecondsOf } from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
-import { heldEntries, longestOf, type Pin, pinLookup } from "../../stored/state/pins.ts";
+import {
+  HELD_NAMES,
+  heldEntries,
+  longestOf,
+  type Pin,
+  pinLookup,
+} from "../../stored/state/pins.ts";
 import { FOREVER, HELD, RELEASABLE, START, TO_COPY } from "../../stored/state/queues.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { safetyOf } from "../../stored/copies/safety.ts";
 import { Proofs } from "./proofs.ts";
 import {
+  noteVerdicts,
   type Outcome,
   outcome,
   type Subject,
@@ -59,6 +66,9 @@ function isForReleasing(file: Subject): boolean {
   const { verdict } = file;
   return spaceOf(file) > 0 && (verdict === null || (verdict.release && verdict.copies.length > 0));
 }
+
+/** What the watermarks can free of the file once it is copied. */
+export const freedByRelease = (file: Subject): number => isForReleasing(file) ? spaceOf(file) : 0;
 
 /** Where a copied file is to enter the queue; null if it does not belong there, or is there. */
 export function placeForReleasing(file: Subject, now: number): number | null {
@@ -146,8 +156,13 @@ export async function releaseBatch(
     if (failure.errno === ESTALE) tell(outcome(file, "later", "it is being changed"));
     else if (failure.errno !== ENOENT) tell(outcome(file, "failed", failure.message));
   });
-  agent.monitor.done.released.bytes += bytes;
+  countFreed(agent, bytes);
   return bytes;
+}
+
+function countFreed({ monitor, progress }: Agent, bytes: number): void {
+  monitor.done.released.bytes += bytes;
+  progress.releasedBytes += bytes;
 }
 
 /** A stamp is committed with its file's release at the latest: both are under the file's lock. */
@@ -169,6 +184,8 @@ async function release(
     // The keeper would stage a pinned file again at once.
     const pins = pinsOf(file);
     const ids = pins instanceof FsError ? [] : pins.flatMap(({ id, isHold }) => isHold ? [] : id);
+    // A pin that the file has left must stage it again if it comes back.
+    if (isUnpinned(pins) && HELD.has(file.info)) remove.push(...HELD_NAMES);
     return { ino, release: dataVersion, set: ids.length > 0 ? heldEntries(ids) : [], remove };
   }));
   const failures = files.map((file, i) => headed.get(file) ?? changed[i]);
@@ -201,7 +218,7 @@ export async function isKeptOnline(agent: Agent, file: Subject): Promise<boolean
  * whether that freed anything.
  */
 export async function releaseAround(agent: Agent, file: Subject, kept: Range): Promise<boolean> {
-  const { volume, monitor } = agent, { info } = file;
+  const { volume } = agent, { info } = file;
   if (!isForReleasing(file) || await isKeptOnline(agent, file)) return false;
   if (await obstacleOf(new Proofs(agent, await Copies.of(agent)), file) !== null) return false;
   const head = headOf(file), offset = Math.max(kept.offset, head.length);
@@ -209,7 +226,7 @@ export async function releaseAround(agent: Agent, file: Subject, kept: Range): P
   await releaseExcept(volume, file, [head, ...rest]);
   await volume.sync();
   const freed = info.onlineBlocks - (await describeOne(volume, info.ino)).onlineBlocks;
-  monitor.done.released.bytes += Math.max(0, freed) * SM_SIZE;
+  countFreed(agent, Math.max(0, freed) * SM_SIZE);
   return freed > 0;
 }
 
@@ -246,8 +263,11 @@ async function tidy(agent: Agent, entries: readonly Position[], began: number) {
     } else if (!await copies.needsPacking(file)) files.add(file);
     else if (!TO_COPY.has(file.info)) changes.push({ ino, set: [TO_COPY.entry(0)] });
   }
+  const kept = [...surveyed.values()].filter((file) => !isForReleasing(file));
   // A full metadata device must not keep readers from getting room.
-  await changeAll(agent.volume, changes).catch(nullFor(ENOSPC));
+  await noteVerdicts(agent, kept).then(() => changeAll(agent.volume, changes)).catch(
+    nullFor(ENOSPC),
+  );
   return { files: [...files], next };
 }
 
@@ -341,7 +361,7 @@ async function hasStagedTooMuch(agent: Agent, free: number): Promise<boolean> {
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
 export async function releasePass(
   agent: Agent,
-  pressure = { hasWriters: false, freedBytes: 0 },
+  pressure = { hasWriters: false, freedBytes: 0, roomAfterRelease: 0 },
 ): Promise<boolean> {
   const { above, downTo } = agent.policy.release, { total, free } = await agent.volume.dataSpace();
   let used = total - free;
@@ -350,7 +370,11 @@ export async function releasePass(
   const isOver = () => isOutdated(agent);
   const freed = await releaseOldest(agent, used - downTo * total, agent.clock.now(), isOver);
   used -= freed;
-  pressure.freedBytes += freed;
+  const room = total - used - stagingReserve(above, total);
+  if (freed > 0 && room > 0) {
+    pressure.freedBytes += freed;
+    pressure.roomAfterRelease = room;
+  }
   // What was just staged stands in the future. It goes only once writers have less than staging left
   // them (room.ts), or it would be fetched again at once.
   const left = total - used;

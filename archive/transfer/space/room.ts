@@ -9,6 +9,7 @@
 
 import { ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { restAfter, SHARE } from "../../base/pauses.ts";
 import type { Agent } from "../agent.ts";
 import { FOREVER } from "../../stored/state/queues.ts";
 import { releasableBytes, releaseOldest, writersRoom } from "./release.ts";
@@ -19,8 +20,6 @@ import { freshReports, readSpaceState } from "../../stored/state/space.ts";
 const SPARE_BYTES = 8 << 20;
 /** For so long the free space is believed. */
 const FRESH_MS = 1000;
-/** Finding that a file does not fit reads the whole queue, and gets a twentieth of the time. */
-const REFUSAL_REST = 19;
 
 export class NoRoomError extends FsError {
   override readonly name = "NoRoomError";
@@ -92,7 +91,8 @@ async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null
   const reserve = lack <= 0 ? 0 : (await readSpaceState(agent)).forecast?.reserve ?? 0;
   const kept = Math.max(0, keptOf(shared - reserve, wanted)), most = available - kept;
   if (bytes > most) {
-    const until = clock.now() + REFUSAL_REST * (clock.now() - from);
+    // Finding that a file does not fit reads the whole queue.
+    const until = clock.now() + restAfter(clock.now() - from, SHARE.estimate);
     if (staging.all.size === 0) staging.refusal = { most, from, until };
     return new NoRoomError(bytes, most);
   }

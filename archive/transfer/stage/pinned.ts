@@ -18,6 +18,7 @@ import { clockJump } from "../../stored/state/clock.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll, isDirectory, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
 import {
+  changePins,
   Coverage,
   hasPins,
   HELD_NAMES,
@@ -27,8 +28,8 @@ import {
   pinsOn,
   unpinning,
 } from "../../stored/state/pins.ts";
-import { HELD, PINS, type Queue, RELEASABLE } from "../../stored/state/queues.ts";
-import { surveyTrees } from "../../stored/copies/survey.ts";
+import { HELD, PINS, type Queue, RELEASABLE, REPINNED } from "../../stored/state/queues.ts";
+import { MAX_COUNTED, surveyTrees } from "../../stored/copies/survey.ts";
 import { queueing, queueNames } from "./queue.ts";
 import { changesFrom, inodesIn } from "../../stored/state/changes.ts";
 
@@ -98,19 +99,36 @@ async function lookAtAll(archive: Archive, queue: Queue): Promise<void> {
 }
 
 async function removeEnded(archive: Archive): Promise<void> {
-  const { volume, clock } = archive, now = clock.now();
+  const now = archive.clock.now();
   for await (const infos of inodesIn(archive, PINS, now)) {
     if (await clockJump(archive, now) !== null) return;
     const ended = infos.filter((info) => pinsOn(info).every(({ until }) => until <= now));
-    await changeAll(volume, ended.map(unpinning));
-    await volume.sync();
+    await changePins(archive, ended.map(unpinning));
   }
+}
+
+/** False while a pin that was set or removed has not reached all of its files. Nothing is written. */
+export async function arePinsApplied(archive: Archive): Promise<boolean> {
+  let seen = 0;
+  for await (const infos of inodesIn(archive, REPINNED)) {
+    // A keeper of an older version does the work, and leaves the entries.
+    if (changesOf(archive, await Coverage.of(archive, infos), infos).length > 0) return false;
+    if ((seen += infos.length) > MAX_COUNTED) return false;
+  }
+  return true;
 }
 
 /** Takes in what is committed. */
 export async function followPins(archive: Archive): Promise<void> {
   const { volume, home } = archive, cursor = await home.get(CURSOR);
   await removeEnded(archive);
+  for await (const infos of inodesIn(archive, REPINNED)) {
+    await look(archive, infos);
+    await changeAll(
+      volume,
+      infos.map((info) => ({ ino: info.ino, remove: REPINNED.entriesOf(info) })),
+    );
+  }
   if (!await hasPins(archive)) {
     await lookAtAll(archive, HELD);
     if (cursor !== null) await home.set(CURSOR, null);

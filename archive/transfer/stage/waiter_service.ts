@@ -12,6 +12,7 @@ import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { isColdFailure, survivable, TargetError } from "../../base/errors.ts";
+import { POLL, pollAfter } from "../../base/pauses.ts";
 import { isAtHand } from "../../base/target.ts";
 import { together } from "../../base/together.ts";
 import { type Agent, renewedAgent } from "../agent.ts";
@@ -35,11 +36,6 @@ import { nameOf, type Subject, survey } from "../../stored/copies/survey.ts";
 import { thawFile } from "../read/thaw.ts";
 import { type Recall, type Wait, type Waiter, Waits, WHOLE_FILE } from "./waits.ts";
 
-/**
- * The mount cannot tell us of a new waiter, so we ask. The pause is a twentieth of the time since
- * there was one, within these bounds.
- */
-const POLL = { leastMs: 10, mostMs: 30, share: 1 / 20 };
 /** Waiters' files are traced together up to this depth. A deeper one would hold up the others. */
 const MAX_DEPTH = 64;
 const RECORDS_MS = 1000;
@@ -117,7 +113,7 @@ export class WaiterService {
       for (let quietMs = 0; this.#thrown.length === 0;) {
         await this.#poll();
         if (!this.#waits.isIdle) quietMs = 0;
-        const pause = Math.min(Math.max(POLL.leastMs, quietMs * POLL.share), POLL.mostMs);
+        const pause = pollAfter(POLL.newWaiters, quietMs);
         await this.agent.clock.sleep(pause);
         quietMs += pause;
       }
@@ -136,7 +132,7 @@ export class WaiterService {
   }
 
   async #poll(): Promise<void> {
-    const { clock, monitor } = this.agent, waits = this.#waits;
+    const { clock, monitor, progress } = this.agent, waits = this.#waits;
     // Not thrown: no waiter would be served until all recalls from tape have ended.
     const waiters = await this.waiters.waiters().catch(survivable), now = clock.now();
     if (waiters instanceof FsError) {
@@ -153,8 +149,8 @@ export class WaiterService {
     for (const [recall, waiter] of waits.deserted(now)) {
       this.#spawn(this.#endIfVain(recall, waiter));
     }
-    monitor.since.oldestWaiter = waits.since;
-    monitor.newestWaiterAt = waits.newestSince;
+    monitor.since.oldestWaiter = progress.oldestWaiterAt = waits.since;
+    progress.newestWaiterAt = waits.newestSince;
     if (waits.isIdle) monitor.clear("staging");
   }
 

@@ -9,12 +9,12 @@
 import type { FsError } from "../../../fs/io/errors.ts";
 import type { DataWaiter, Range } from "../../../fs/live/volume.ts";
 import { TargetError } from "../../base/errors.ts";
+import { POLL, pollAfter } from "../../base/pauses.ts";
 import { endOf } from "../../stored/pack/sparse_map.ts";
 import type { Progress } from "./progress.ts";
 import type { Subject } from "../../stored/copies/survey.ts";
 
-const LEAST_PAUSE_MS = 250;
-export const MAX_PAUSE_MS = 30_000;
+export const MAX_PAUSE_MS = POLL.blockedReader.mostMs;
 /** A waiter is unlisted for a moment when a signal interrupts it, and between two of its calls. */
 const DESERTED_AFTER_MS = 1000;
 /** Many reasons go into one attribute. */
@@ -188,9 +188,9 @@ export class Waits {
 
   /** `isDone`: its waiter has the data, or an error. */
   pause(wait: Wait, offset: number, isDone: boolean, now: number): void {
-    const pause = Math.min(Math.max(LEAST_PAUSE_MS, (now - wait.since) / 4), MAX_PAUSE_MS);
+    const pause = pollAfter(POLL.blockedReader, now - wait.since);
     // A waiter that the mount still lists after it was served must not keep us busy.
-    const afterServing = wait.servedAt === offset ? LEAST_PAUSE_MS : 0;
+    const afterServing = wait.servedAt === offset ? POLL.blockedReader.leastMs : 0;
     wait.nextTry = now + (isDone ? afterServing : pause);
     if (isDone) wait.servedAt = offset;
   }

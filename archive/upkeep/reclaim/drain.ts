@@ -5,11 +5,12 @@
  * replace it were read and are still recorded then. So of two drains in opposite directions one stops.
  */
 
-import { EINVAL, EIO } from "../../../format/errno.ts";
+import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { inFlight } from "../../base/in_flight.ts";
 import { requireMemory } from "../../base/memory.ts";
 import { packsAtOnce } from "../../base/target.ts";
+import { ALL_FILES, noteJudged } from "../../stored/state/rules.ts";
 import { type Agent, agentOf } from "../../transfer/agent.ts";
 import { type InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
 import { verifyCopy, whileLabelled } from "../../stored/copies/copy_checks.ts";
@@ -119,7 +120,11 @@ export async function drain(
   }
   const draining = new Drain(agent, inventory, packs, target, to, request.keep ?? false);
   announce(await draining.plan());
-  return request.dryRun ? null : await draining.run();
+  if (request.dryRun) return null;
+  // The target may come back into the rules that it has left, before or after the end of the drain.
+  const concerned = request.keep ? [] : ALL_FILES;
+  await noteJudged(archive, concerned);
+  return await draining.run().finally(() => noteJudged(archive, concerned));
 }
 
 class Drain {
@@ -332,11 +337,10 @@ class Drain {
 
   /** Until then a tape target's catalog is only on this host's disk. */
   async #saveOnTapes(): Promise<void> {
-    const { targets, policy, monitor } = this.agent;
+    const { targets, policy } = this.agent;
     for (const name of policy.catalog.targets) {
-      await tapesOf(targets.get(name)!)?.tend(true);
-      const alert = monitor.alerts.get(`saving on ${name}`);
-      if (alert !== undefined) throw new FsError(EIO, alert);
+      const failure = await tapesOf(targets.get(name)!)?.tend(true);
+      if (failure) throw failure;
     }
   }
 

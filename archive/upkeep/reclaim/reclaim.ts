@@ -13,6 +13,8 @@
 import { EINVAL, EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
+import { type Problem, problem } from "../../base/job_result.ts";
+import type { StoredProblem } from "../../stored/state/home_values.ts";
 import { type Agent, agentOf } from "../../transfer/agent.ts";
 import { nameOf } from "../../stored/copies/survey.ts";
 import { timeText } from "../../base/policy/times.ts";
@@ -83,8 +85,6 @@ export interface Reclaiming {
 const REPAIR_BATCH = 1024;
 const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
 const OLD_POINTS = "removing old restore points";
-/** Only a whole pass can end these. */
-const ALERTS = [SUBJECT, NO_ROOM, OLD_POINTS];
 const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], postpone: [], wait: [] });
 
 /** `announce` gets the plan before anything is removed. Null after a dry run. */
@@ -94,8 +94,9 @@ export async function reclaim(
   announce: (plan: Reclaiming) => void = () => {},
 ): Promise<Reclaiming | null> {
   using _lock = await archive.spool.lock("reclaim");
-  using live = new LiveSet(archive), inventory = new PackInventory(agentOf(archive));
-  const pass = new Pass(inventory.agent, inventory, live, options), { clock, home } = archive;
+  const agent = agentOf(archive);
+  using live = new LiveSet(archive), inventory = new PackInventory(agent);
+  const pass = new Pass(agent, inventory, live, options), { clock, home } = archive;
   const { dryRun = false, audits = false } = options, at = clock.now();
   await pass.requireReady();
   if (!audits && !await needsWholePass(archive, dryRun)) {
@@ -108,23 +109,35 @@ export async function reclaim(
       : e;
   });
   announce(plan.told);
-  const done = dryRun ? null : await pass.perform(plan);
+  const done = dryRun ? null : await pass.perform(plan), problems = pass.problems();
   if (!dryRun) {
-    await home.set("reclaim.audit", { at, tookMs: Math.max(0, clock.now() - at) });
+    await home.set("reclaim.audit", { at, tookMs: Math.max(0, clock.now() - at), problems });
     if (await home.get("reclaim.failed") !== null) await home.set("reclaim.failed", null);
   }
-  pass.alert();
+  pass.tellRest();
+  // The keeper gets them from `reclaimIfDue`.
+  for (const found of options.term ? [] : revived(problems)) archive.monitor.show(found);
   return done;
 }
 
+const revived = (stored: readonly StoredProblem[] = []): Problem[] =>
+  stored.map(({ subject, scope, text }) => problem(subject, scope, text));
+
 /**
- * For the keeper, who may call it at any time. After a failure, and while an alert of the last pass
- * stands, it stays due. If packs were postponed, it is due as soon as the old editions can go.
+ * For the keeper, who may call it at any time. Returns the problems of the last whole pass, whoever has
+ * run it. Only another whole pass can end them, so one stays due while there are any.
  */
-export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void> {
-  const { home, clock, monitor, policy, policy: { reclaim: { everyMs } } } = archive;
-  if (everyMs === null) return ALERTS.forEach((subject) => monitor.clear(subject));
-  const audits = ALERTS.some((subject) => monitor.alerts.has(subject));
+export async function reclaimIfDue(archive: Archive, term?: Term): Promise<Problem[]> {
+  const { home, policy: { reclaim: { everyMs } } } = archive;
+  if (everyMs === null) return [];
+  const standing = async () => revived((await home.get("reclaim.audit"))?.problems);
+  await passIfDue(archive, everyMs, { term, audits: (await standing()).length > 0 });
+  return await standing();
+}
+
+/** After a failure it stays due. If packs were postponed, it is due as soon as the old editions can go. */
+async function passIfDue(archive: Archive, everyMs: number, { term, audits }: ReclaimOptions) {
+  const { home, clock, monitor, policy } = archive;
   const now = clock.now(), resumesAt = await home.get("reclaim.resume") ?? Infinity;
   const isDue = now >= resumesAt || Math.abs(now - (await home.get("reclaim.at") ?? 0)) >= everyMs;
   if (!(isDue || audits) || await isPassTooEarly(archive)) return;
@@ -453,11 +466,11 @@ class Pass {
     return `a run after ${time} removes unused packs all the same; or, ${free}`;
   }
 
-  alert(): void {
-    const { monitor } = this.agent,
-      failures = this.#failures.filter(([, e]) => !isColdFailure(e));
+  /** Tells what is no reason for another pass. */
+  tellRest(): void {
+    const { monitor } = this.agent;
     const cold = this.#failures.filter(([, e]) => isTargetFailure(e, "cold")).length;
-    const thawing = this.#failures.length - failures.length - cold;
+    const thawing = this.#failures.filter(([, e]) => isTargetFailure(e, "thawing")).length;
     if (cold > 0) monitor.log(`cold packs that only \`scoutfs archive reclaim\` repacks: ${cold}`);
     if (thawing > 0) {
       monitor.log(`packs that are being thawed, for a later pass to repack: ${thawing}`);
@@ -467,13 +480,25 @@ class Pass {
       const what = `copies of packs that were missing: ${this.#missing}`;
       monitor.raise("missing copies", `${what}; see \`scoutfs archive status\``);
     }
-    if (this.#stuck === null) monitor.clear(OLD_POINTS);
-    else monitor.raise(OLD_POINTS, `an old restore point stays: ${this.#stuck}`);
-    if (this.#refusal === null) monitor.clear(NO_ROOM);
-    else monitor.raise(NO_ROOM, `${this.#refusal}: ${this.#adviceForRoom()}`);
-    if (failures.length === 0) return monitor.clear(SUBJECT);
-    const [[id, { message }]] = failures,
-      more = failures.length > 1 ? ` and ${failures.length - 1} more` : "";
-    monitor.raise(SUBJECT, `cannot reclaim pack ${id}${more}: ${message}`);
+  }
+
+  problems(): StoredProblem[] {
+    const problems: StoredProblem[] = [],
+      failures = this.#failures.filter(([, e]) => !isColdFailure(e));
+    if (this.#stuck !== null) {
+      const text = `an old restore point stays: ${this.#stuck}`;
+      problems.push({ subject: OLD_POINTS, scope: "catalog", text });
+    }
+    if (this.#refusal !== null) {
+      const text = `${this.#refusal}: ${this.#adviceForRoom()}`;
+      problems.push({ subject: NO_ROOM, scope: "catalog", text });
+    }
+    if (failures.length > 0) {
+      const [[id, { message }]] = failures;
+      const more = failures.length > 1 ? ` and ${failures.length - 1} more` : "";
+      const text = `cannot reclaim pack ${id}${more}: ${message}`;
+      problems.push({ subject: SUBJECT, scope: "target", text });
+    }
+    return problems;
   }
 }

@@ -5,6 +5,7 @@
 
 import { FsError } from "../../../fs/io/errors.ts";
 import { survivable } from "../../base/errors.ts";
+import { restAfter } from "../../base/pauses.ts";
 import type { Archive } from "../../stored/state/home.ts";
 
 /** Runs `pass`, or throws its last failure again while it is too early, so that the alert stays. */
@@ -16,7 +17,7 @@ export async function unlessJustFailed<T>(
   const last = await home.get(key), began = clock.now();
   if (last !== null) {
     // Bounded, since the clock can jump.
-    const pauseMs = Math.min(last.tookMs * (1 / audit.share - 1), audit.everyMs);
+    const pauseMs = Math.min(restAfter(last.tookMs, audit.share), audit.everyMs);
     if (Math.abs(began - last.at) < pauseMs) throw new FsError(last.errno, last.message);
   }
   try {

@@ -8,6 +8,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { SpoolFile } from "../../base/env.ts";
 import { isTargetFailure, survivable } from "../../base/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
+import { POLL, pollAfter } from "../../base/pauses.ts";
 import type { Agent } from "../../transfer/agent.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { verifyCopy } from "../../stored/copies/copy_checks.ts";
@@ -38,7 +39,6 @@ export interface Finding {
 }
 
 export const SIZE_ONLY = "it has become cold, so only its size was checked";
-const LONGEST_PAUSE_MS = 3_600_000;
 
 export type Result = Pick<Finding, "result" | "reason">;
 
@@ -125,7 +125,7 @@ export class Mending {
     if (reads) return await this.#read(target, key, dryRun);
     if (!failure) return GOOD;
     // Ever more rarely, and no further copy of a target where one has just failed: each try may be billed.
-    const pauseMs = Math.min(failure.at - failure.since, LONGEST_PAUSE_MS);
+    const pauseMs = pollAfter(POLL.unreadableCopy, failure.at - failure.since);
     if (this.failing.has(target.name) || Math.abs(this.agent.clock.now() - failure.at) < pauseMs) {
       return unchecked("it could not be read");
     }

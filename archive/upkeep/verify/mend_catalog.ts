@@ -4,6 +4,8 @@
  */
 
 import { FsError } from "../../../fs/io/errors.ts";
+import { type Problem, problem } from "../../base/job_result.ts";
+import { POLL, pollAfter } from "../../base/pauses.ts";
 import { requeueChanged } from "../../transfer/copy/requeue.ts";
 import { Chain } from "../../stored/points/chain.ts";
 import { lacking, mendHeads } from "../../stored/points/heads.ts";
@@ -12,7 +14,6 @@ import { verifyCatalog, writePoint } from "../../stored/points/point.ts";
 import { readShelf } from "../../stored/catalog/shelf.ts";
 import { mendSegments } from "../../stored/points/spares.ts";
 import { survivable, TargetError } from "../../base/errors.ts";
-import { DAY_MS } from "../../base/policy/units.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import type { Loss } from "../../stored/state/home_values.ts";
 import { lossOn, lostTipsOn, noteLoss } from "../../stored/state/losses.ts";
@@ -105,11 +106,11 @@ export async function mendCatalog(archive: Archive, name: string): Promise<Mende
 
 /** The pauses double up to a day, so that a target that misread for a moment is soon cleared. */
 const isDue = ({ triedAt, since = 0 }: Loss, now: number): boolean =>
-  Math.abs(now - triedAt) >= Math.min(DAY_MS, Math.abs(triedAt - since));
+  Math.abs(now - triedAt) >= pollAfter(POLL.lostPoint, Math.abs(triedAt - since));
 
 /** For the keeper and `run --once`. It tries again: a target may be back, or the point expired. */
-export async function watchCatalog(archive: Archive): Promise<void> {
-  const { monitor, clock } = archive;
+export async function watchCatalog(archive: Archive): Promise<Problem[]> {
+  const { clock } = archive, problems: Problem[] = [];
   for (const name of archive.targets.keys()) {
     const subject = `old points on ${name}`;
     let loss = await lossOn(archive, name);
@@ -118,7 +119,8 @@ export async function watchCatalog(archive: Archive): Promise<void> {
       await mendCatalog(archive, name).catch(survivable);
       loss = await lossOn(archive, name);
     }
-    if (loss === null) monitor.clear(subject);
-    else monitor.raise(subject, lossText(loss.reason, loss.triedAt > 0));
+    if (loss === null) continue;
+    problems.push(problem(subject, "catalog", lossText(loss.reason, loss.triedAt > 0)));
   }
+  return problems;
 }

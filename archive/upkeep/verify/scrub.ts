@@ -7,6 +7,8 @@
  */
 
 import { FsError } from "../../../fs/io/errors.ts";
+import { type Problem, problem } from "../../base/job_result.ts";
+import type { Monitor } from "../../base/monitor.ts";
 import type { Agent } from "../../transfer/agent.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { verifyCopy } from "../../stored/copies/copy_checks.ts";
@@ -88,10 +90,31 @@ async function onCartridge(agent: Agent, groups: readonly GroupSum[], only: "due
   return [...found.values()].sort((a, b) => storedAt(copyOf(a)) - storedAt(copyOf(b)));
 }
 
+/** The problems that stand. A run can take years, so each is shown as soon as it begins or ends. */
+class Problems {
+  readonly #bySubject = new Map<string, Problem>();
+
+  constructor(private readonly monitor: Monitor) {}
+
+  get all(): Problem[] {
+    return [...this.#bySubject.values()];
+  }
+
+  add(found: Problem): void {
+    this.#bySubject.set(found.subject, found);
+    this.monitor.show(found);
+  }
+
+  end(subject: string): void {
+    this.#bySubject.delete(subject);
+    this.monitor.clear(subject);
+  }
+}
+
 /** For the keeper, who may call it at any time. */
-export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
-  const { clock } = agent;
-  if (agent.policy.verify.bytesPerSecond === 0) return;
+export async function verifyDue(agent: Agent, term?: Term): Promise<Problem[]> {
+  const { clock } = agent, problems = new Problems(agent.monitor);
+  if (agent.policy.verify.bytesPerSecond === 0) return [];
   const media = await (await currentTallies(agent)).media(), now = clock.now();
   const hasDue = ({ state, oldest, newest }: GroupSum) =>
     [oldest, newest].some((at) => isDue(agent, { state, at }, now));
@@ -102,17 +125,17 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
     await term?.require();
     if (!isOlder(lookedAt, LOOK_AROUND_MS, clock.now())) return;
     lookedAt = clock.now();
-    await lookAround(agent);
+    await lookAround(agent, problems);
   };
   for (const medium of media.sort((a, b) => oldest(a) - oldest(b))) {
-    if (isOutdated(agent)) return;
+    if (isOutdated(agent)) return problems.all;
     const { barcode } = medium, target = agent.targets.get(medium.target)!;
     // The right size does not clear a cold copy.
     const readable = medium.groups.filter(({ state }) => !target.isCold || state === "verified");
     const due = readable.filter(hasDue).sort((a, b) => a.oldest - b.oldest);
     if (due.length === 0) {
       // A command may have read what has failed here, or reclaimed it.
-      agent.monitor.clear(subjectOf(medium));
+      problems.end(subjectOf(medium));
       continue;
     }
     // Asking an operator would stop the copying. `status` shows how long it has not been read.
@@ -122,14 +145,15 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
     const records = barcode === null
       ? dueIn(agent, due, now)
       : await onCartridge(agent, readable, isWhole ? "all" : "due");
-    await verifyMedium(agent, medium, records, betweenPacks);
+    await verifyMedium(agent, medium, records, betweenPacks, problems);
   }
-  await lookAround(agent);
+  await lookAround(agent, problems);
+  return problems.all;
 }
 
-async function lookAround(agent: Agent): Promise<void> {
-  const { home, clock, policy, monitor } = agent, now = clock.now();
-  await watchLosses(agent);
+async function lookAround(agent: Agent, problems: Problems): Promise<void> {
+  const { home, clock, policy } = agent, now = clock.now();
+  await watchLosses(agent, problems);
   const at = await home.get("verify.catalog");
   if (at !== null && !isOlder(at, policy.verify.everyMs, now)) return;
   if (await newestPointTime(agent) === null) return;
@@ -141,9 +165,9 @@ async function lookAround(agent: Agent): Promise<void> {
       });
     }
     await home.set("verify.catalog", now);
-    monitor.clear(CATALOG);
+    problems.end(CATALOG);
   } catch (e) {
-    monitor.raise(CATALOG, `cannot verify the catalog: ${survivable(e).message}`);
+    problems.add(problem(CATALOG, "target", `cannot verify the catalog: ${survivable(e).message}`));
   }
 }
 
@@ -154,6 +178,7 @@ async function verifyMedium(
   medium: Medium,
   due: Iterable<PackRecord> | AsyncIterable<PackRecord>,
   betweenPacks: () => Promise<void>,
+  problems: Problems,
 ) {
   const { target, barcode } = medium, { isCold } = agent.targets.get(target)!;
   const subject = subjectOf(medium);
@@ -169,7 +194,9 @@ async function verifyMedium(
         bySize++;
       }
     } catch (e) {
-      agent.monitor.raise(subject, `cannot verify ${barcode ?? target}: ${survivable(e).message}`);
+      problems.add(
+        problem(subject, "target", `cannot verify ${barcode ?? target}: ${survivable(e).message}`),
+      );
       failures++;
       // One file that cannot be read must not hold up the others; a medium that is away does.
       if (barcode !== null || await agent.destinations.reach(target) instanceof FsError) break;
@@ -183,7 +210,7 @@ async function verifyMedium(
       `target ${target}: copies that have become cold, checked by size only: ${bySize}`,
     );
   }
-  if (failures === 0) agent.monitor.clear(subject);
+  if (failures === 0) problems.end(subject);
   await rest(agent, owed);
 }
 
@@ -203,13 +230,13 @@ async function rest(agent: Agent, bytes: number): Promise<0> {
   return 0;
 }
 
-async function watchLosses(agent: Agent): Promise<void> {
+async function watchLosses(agent: Agent, problems: Problems): Promise<void> {
   // Without history all that it held has gone into other packs, or has an alert of its own.
   const isLost = ({ copies, hadHistory }: PackRecord) =>
     hadHistory !== false && copies.size > 0 &&
     !copies.values().some(({ state }) => state === "verified");
   const [lost] = await (await currentTallies(agent, isLost)).kinds();
-  if (lost === undefined) return agent.monitor.clear(NO_GOOD_COPY);
+  if (lost === undefined) return problems.end(NO_GOOD_COPY);
   const line = `pack ${lost.sample.id} has no good copy: run \`scoutfs archive verify\``;
-  agent.monitor.raise(NO_GOOD_COPY, line);
+  problems.add(problem(NO_GOOD_COPY, "pack", line));
 }

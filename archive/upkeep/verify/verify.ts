@@ -85,6 +85,7 @@ async function tellStranded(agent: Agent, id: string, why: string, { tellFile }:
 
 /** Of a pack in use that has none. A dry run makes one up from its manifest, with the inode 0. */
 async function madeUpRecord(
+  agent: Agent,
   inventory: PackInventory,
   pack: InventoryPack,
   failure: FsError | undefined,
@@ -92,9 +93,9 @@ async function madeUpRecord(
 ): Promise<PackRecord | null> {
   const facts = options.dryRun ? await inventory.learnFacts(pack).catch(survivable) : failure;
   if (facts && !(facts instanceof FsError)) return { ...facts, ino: 0, copies: new Map() };
-  if (!options.dryRun) await copyQueued(inventory.agent, 0);
+  if (!options.dryRun) await copyQueued(agent, 0);
   const why = `has no record, and ${facts?.message ?? "no target has it"}`;
-  await tellStranded(inventory.agent, pack.id, why, options);
+  await tellStranded(agent, pack.id, why, options);
   return null;
 }
 
@@ -116,7 +117,7 @@ async function* packsInTurn(agent: Agent, options: VerifyOptions): AsyncIterable
     const copies = await Copies.of(agent);
     const record = await copies.records.get(pack.id) ??
       (pack.isMentioned && !pack.record &&
-        await madeUpRecord(inventory, pack, failures?.get(pack.id), options));
+        await madeUpRecord(agent, inventory, pack, failures?.get(pack.id), options));
     if (record) yield new Mending(agent, copies, record, { reads: true, dryRun: options.dryRun });
   }
 }

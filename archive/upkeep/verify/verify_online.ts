@@ -78,7 +78,7 @@ export async function verifyOnline(
   options: OnlineOptions,
   tell: (finding: FileFinding) => void,
 ): Promise<void> {
-  const agent = agentOf(archive), { compared } = agent.monitor.done;
+  const agent = agentOf(archive);
   for await (const { files, unreadable } of surveyTrees(agent, roots)) {
     for (const inode of unreadable) tell(unreadableFinding(inode));
     const copies = await Copies.of(agent), online = files.filter(hasOnlineData);
@@ -90,8 +90,8 @@ export async function verifyOnline(
       if (!options.dryRun && found.result === "good" && DAMAGED.has(info)) {
         await changeAll(agent.volume, [unmarkingDamaged(info)]);
       }
-      compared.files++;
-      compared.bytes += info.size;
+      agent.monitor.done.compared.files++;
+      agent.monitor.done.compared.bytes += info.size;
       tell({ ino: info.ino, path: nameOf(file), ...found });
     }
   }

@@ -7,12 +7,12 @@ import { Site } from "../model/site.ts";
 const MANY = Array.from({ length: 100 }, () => 1);
 
 function begin() {
-  const site = new Site(["a"]), env = site.env(), { volume, clock, monitor } = inBackground(env);
+  const site = new Site(["a"]), env = site.env(), { volume, clock, progress } = inBackground(env);
   site.leastSleepMs = 0;
   /** Virtual milliseconds, with a reader who came just now and is followed by `next` after 40. */
   async function heldMs(work: () => Promise<unknown>, next?: () => number | null) {
-    const began = monitor.newestWaiterAt = site.now;
-    const reader = next && site.sleep(40).then(() => monitor.newestWaiterAt = next());
+    const began = progress.newestWaiterAt = site.now;
+    const reader = next && site.sleep(40).then(() => progress.newestWaiterAt = next());
     const ms = await work().then(() => site.now - began);
     await reader;
     return ms;

@@ -6,12 +6,10 @@
  */
 
 import { ColdError, type TargetError } from "../../../base/errors.ts";
+import { POLL, pollAfter } from "../../../base/pauses.ts";
 import { DAY_MS } from "../../../base/policy/units.ts";
 import { type Connection, except } from "./connection.ts";
 
-/** Between these, the pause is a tenth of the time for which the object has been waited for. */
-const SHORTEST_PAUSE_MS = 1000;
-const LONGEST_PAUSE_MS = 300_000;
 /** An object that is forgotten costs two requests more. */
 const MAX_REMEMBERED = 100_000;
 
@@ -87,7 +85,7 @@ export class Thaws {
   #poll(key: string): Poll {
     const polls = this.#polls, now = this.connection.clock.now(), last = polls.get(key);
     const since = last?.since ?? now;
-    const pause = Math.min(Math.max((now - since) / 10, SHORTEST_PAUSE_MS), LONGEST_PAUSE_MS);
+    const pause = pollAfter(POLL.thaw, now - since);
     if (last !== undefined && Math.abs(now - last.at) < pause) return last;
     const poll = { since, at: now, status: this.#ask(key) };
     polls.delete(key);

@@ -432,7 +432,7 @@ export class Operator implements Loader {
       if (isStanding) throw new TapeError(request);
       if (found !== undefined) monitor.log(`ejected a cartridge (${found}) from ${drive.path}`);
       // Each request is logged, whatever stood before.
-      if (waited === 0) monitor.alerts.delete(subject);
+      if (waited === 0) monitor.drop(subject);
       monitor.raise(subject, `target ${name}: ${request}`);
       await clock.sleep(OPERATOR_POLL_MS);
     }

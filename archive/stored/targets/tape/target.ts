@@ -7,6 +7,8 @@
  * - A pack is `missing` only if no cartridge can have it.
  */
 
+import { EIO } from "../../../../format/errno.ts";
+import { FsError } from "../../../../fs/io/errors.ts";
 import { DamageError, TargetError } from "../../../base/errors.ts";
 import { manifestKey, packOfKey, packPrefix } from "../../pack/manifest.ts";
 import { checkedKey } from "../../../base/keys.ts";
@@ -325,10 +327,10 @@ export class TapeTarget implements RemovableTarget, Tapes {
     return this.shelf.drives.state();
   }
 
-  tend(now: boolean): Promise<void> {
+  tend(now: boolean): Promise<FsError | null> {
     const { shelf, env: { clock } } = this, failedAt = this.#saveFailedAt;
     if (!now && failedAt !== null && ageOf(clock, failedAt) < SAVE_PAUSE_MS) {
-      return Promise.resolve();
+      return Promise.resolve(null);
     }
     return this.#saving(() => {
       shelf.records.storeNotes();
@@ -338,18 +340,21 @@ export class TapeTarget implements RemovableTarget, Tapes {
   }
 
   /** Writes a checkpoint if `isDue`. What fails is an alert. */
-  async #saving(isDue: () => boolean): Promise<void> {
+  async #saving(isDue: () => boolean): Promise<FsError | null> {
     const { shelf, writer, env: { clock, monitor }, name } = this, subject = `saving on ${name}`;
     try {
       // Without records every use of the target says so.
-      if (!shelf.records.exist() || shelf.records.get("isPartial")) return;
+      if (!shelf.records.exist() || shelf.records.get("isPartial")) return null;
       if (isDue()) await writer.alone(() => writer.save());
       this.#saveFailedAt = null;
       monitor.clear(subject);
+      return null;
     } catch (e) {
       if (!(e instanceof TapeError)) throw e;
       this.#saveFailedAt = clock.now();
-      monitor.raise(subject, `the catalog is not on tape yet: target ${name}: ${e.message}`);
+      const text = `the catalog is not on tape yet: target ${name}: ${e.message}`;
+      monitor.raise(subject, text);
+      return new FsError(EIO, text);
     }
   }
 

@@ -110,7 +110,7 @@ Deno.test("releasing and staging record no file again, and are not walked again"
 const HOUR_MS = 3_600_000;
 
 /** Calls `upkeep` every hour, and returns the hours in which it read the catalog, which takes one. */
-async function hoursOfReading(s: Scene, upkeep: (archive: Archive) => Promise<void>) {
+async function hoursOfReading(s: Scene, upkeep: (archive: Archive) => Promise<unknown>) {
   const hours: number[] = [], start = s.now;
   for (let hour = 0; hour < 12; hour++) {
     s.now = start + hour * HOUR_MS;

@@ -426,12 +426,12 @@ Deno.test("a mover keeps its job while it stores a large pack, and loses it when
 });
 
 Deno.test("the size of a pack is told for as long as it is stored", async () => {
-  const rig = await Rig.make(), archive = await rig.archive(), { monitor } = archive;
+  const rig = await Rig.make(), archive = await rig.archive(), { progress } = archive;
   let storing = 0;
   rig.file("f", 5000);
-  rig.before(/^a: read packs/, () => storing = monitor.storingBytes);
+  rig.before(/^a: read packs/, () => storing = progress.storingBytes);
   await runOnce(archive);
-  assert.deepEqual([storing > 5000, monitor.storingBytes], [true, 0]);
+  assert.deepEqual([storing > 5000, progress.storingBytes], [true, 0]);
 });
 
 if (Deno.env.get("SCOUTFS_LONG") === "1") {

@@ -1,7 +1,7 @@
 /** A moved directory is walked only if rules may differ below it, and no file misses its copy by that. */
 
 import assert from "node:assert/strict";
-import { point } from "../../../../archive/agent/steps.ts";
+import { point } from "../../../../archive/agent/upkeep_jobs.ts";
 import { agentOf } from "../../../../archive/transfer/agent.ts";
 import { copyPass, copyQueued } from "../../../../archive/transfer/copy/copy_pass.ts";
 import { writePoint } from "../../../../archive/stored/points/point.ts";

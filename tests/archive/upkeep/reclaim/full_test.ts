@@ -42,11 +42,9 @@ Deno.test("the keeper's alert ends at its next look after the target has room ag
     y.set({ reclaim: { ...y.policy.reclaim, everyMs: 30 * DAY_MS } });
     y.remove("y");
     y.places.a.fault = "full";
-    const { monitor } = await y.open();
     const look = async () => {
       y.now += DAY_MS / 24;
-      await reclaimIfDue({ ...await y.open(), monitor });
-      return [...monitor.alerts.values()].join("\n");
+      return (await reclaimIfDue(await y.open())).map(({ cause }) => cause.message).join("\n");
     };
     assert.match(await look(), /did not store the restore point/);
     assert.match(await look(), /did not store the restore point/);

@@ -1,0 +1,76 @@
+/**
+ * Tells the other nodes that programs here have long been waiting for offline data. An agent sees only the
+ * waiters of its own node, so on a node without one nobody else would know of them.
+ *
+ * Invariant: it does nothing while nobody waits, and writes nothing for short waits.
+ */
+
+import type { DataWaiters } from "../engine/data_waiters.ts";
+import type { SpaceSource } from "../engine/space_watch.ts";
+import type { TimerId, Timers } from "../io/env.ts";
+import { FsError } from "../io/errors.ts";
+
+const LOOK_MS = 1000;
+/** By then an agent that serves the wait has said so in its own entry. */
+const LONG_MS = 5000;
+/** Readers of a report take an old one for that of a mount which has crashed. */
+const RENEW_MS = 15_000;
+const MOST_FILES = 5;
+
+export class WaiterReport {
+  #timer: TimerId | null = null;
+  #looking: Promise<void> | undefined;
+  /** Null while the volume has no report of this mount. */
+  #toldAt: number | null = null;
+  #isStopped = false;
+
+  constructor(
+    private readonly clock: Timers,
+    private readonly waiters: DataWaiters,
+    private readonly write: SpaceSource["report"],
+  ) {
+    waiters.onOfflineWait = () => this.#schedule();
+  }
+
+  #schedule(): void {
+    if (this.#isStopped) return;
+    this.#timer ??= this.clock.setTimer(LOOK_MS, () => void (this.#looking = this.#look()));
+  }
+
+  async #look(): Promise<void> {
+    const now = this.clock.now();
+    const long = this.waiters.forOfflineData().filter(({ since }) => now - since >= LONG_MS);
+    try {
+      if (long.length === 0) await this.#withdraw();
+      else if (now - (this.#toldAt ?? -Infinity) >= RENEW_MS) {
+        this.#toldAt = now;
+        const files = [...new Set(long.map(({ ino }) => ino))].slice(0, MOST_FILES);
+        await this.write({
+          waiting: long.length,
+          waitedMs: Math.round(now - long[0].since),
+          files,
+        });
+      }
+    } catch (e) {
+      if (!(e instanceof FsError)) throw e;
+      // Writing throws only when the mount is ending.
+      this.#isStopped = true;
+    }
+    this.#timer = null;
+    if (this.#toldAt !== null || this.waiters.forOfflineData().length > 0) this.#schedule();
+  }
+
+  async #withdraw(): Promise<void> {
+    if (this.#toldAt === null) return;
+    this.#toldAt = null;
+    await this.write(null);
+  }
+
+  /** Unmount, after the last operation. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    if (this.#timer !== null) this.clock.clearTimer(this.#timer);
+    await this.#looking;
+    await this.#withdraw();
+  }
+}
