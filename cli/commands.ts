@@ -41,7 +41,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "fenced",
     group: "Core admin",
-    synopsis: "[-1] [-c FILE] | --test HOST | --clear DEVICE...",
+    synopsis: "[-1] [-c FILE] | --check | --test HOST | --is-off HOST | --clear DEVICE...",
     summary: "Serve fence requests with a command of yours, or test fencing",
     example: "fenced -c /etc/scoutfs/scoutfs-fenced.conf",
     load: () => import("./fenced.ts"),

@@ -16,7 +16,7 @@ import { parseNumber } from "./terminal/parse.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 import { bytesOfText, printable } from "../format/text.ts";
-import { runtimePath } from "../fs/sys/paths.ts";
+import { exists, runtimePath } from "../fs/sys/paths.ts";
 import { FenceRunner } from "../net/fencing/command.ts";
 import { HostRecords } from "../fs/sys/host_record.ts";
 import { clearReservations } from "./fenced/clear.ts";
@@ -25,6 +25,8 @@ import { rehearse } from "./fenced/rehearse.ts";
 import { pause } from "../fs/sys/pause.ts";
 import { editedText } from "./terminal/edited.ts";
 import { exitIfNotPermitted } from "./terminal/permissions.ts";
+import { checkAll } from "./fenced/check.ts";
+import { confirmOff } from "./fenced/is_off.ts";
 
 const CONFIG = "/etc/scoutfs/scoutfs-fenced.conf";
 const PREFIX = "SCOUTFS_FENCED_";
@@ -33,12 +35,18 @@ const WAIT_SECONDS = 120;
 
 export const command: CommandSpec = {
   setup(c) {
-    c.argument("[mountpoint]", "with --test: this host's mount, if it has several")
+    c.argument(
+      "[mountpoint]",
+      "with --test, --check or --is-off: this host's mount, if it has several",
+    )
       .option("-1, --once", "look for requests once, serve them, and end")
       .option("-c, --config <FILE>", `configuration (default $${PREFIX}CONFIG_FILE or ${CONFIG})`)
       .option("-k, --kill <RID>", "kill that mount of this host; succeed only if it is proven dead")
       .option("--test <HOST>", "really fence that host's mount, and see the cluster recover")
       .option("--wait <SECONDS>", `how long --test waits for that (default ${WAIT_SECONDS})`)
+      .option("--check", "ask whether each other host could be fenced, and fence none")
+      .option("--is-off <HOST>", "confirm that a host which could not be fenced is switched off")
+      .option("-y, --yes", "with --is-off: do not ask")
       .option("--clear <DEVICE...>", "remove the keys and the reservation that fence=scsi has left")
       .option("-f, --force", "with --clear: also the keys of mounts that may be running")
       .addHelpText(
@@ -47,28 +55,47 @@ export const command: CommandSpec = {
           `${PREFIX}DELAY=SECONDS.\nCOMMAND gets ${PREFIX}REQ_RID and ${PREFIX}REQ_IP, and exits 0 ` +
           "only when that mount cannot write to the devices any more.",
       )
-      .action(async (mountpoint, { once, config, kill, test, wait, clear, force }) => {
-        if ([kill ?? once, test, clear].filter((given) => given !== undefined).length > 1) {
-          throw new UsageError(
-            "--test and --clear go with neither each other, nor --once, nor --kill",
-          );
-        }
-        if (test === undefined && (mountpoint ?? wait) !== undefined) {
-          throw new UsageError("a mount point and --wait go with --test only");
-        }
-        if (force && clear === undefined) throw new UsageError("--force goes with --clear only");
-        if (kill !== undefined) return await killMount(kill);
-        if (clear !== undefined) return await clearReservations(clear, force === true);
-        const path = config ?? Deno.env.get(`${PREFIX}CONFIG_FILE`) ?? CONFIG;
-        if (test === undefined) return await serveRequests(path, once === true);
-        await rehearse({
-          host: test,
-          mountpoint,
-          waitSeconds: wait === undefined ? WAIT_SECONDS : parseNumber(wait, 1, 86_400),
-          daemonCommand: () => readConfig(path),
-          isDaemonMeant: config !== undefined,
-        });
-      });
+      .action(
+        async (mountpoint, { once, config, kill, test, wait, clear, force, check, isOff, yes }) => {
+          if (
+            [kill ?? once, test, clear, check, isOff].filter((given) => given !== undefined)
+              .length > 1
+          ) {
+            throw new UsageError(
+              "--check, --is-off, --test and --clear go with neither each other, nor --once, nor --kill",
+            );
+          }
+          if (mountpoint !== undefined && (test ?? check ?? isOff) === undefined) {
+            throw new UsageError("a mount point goes with --test, --check and --is-off only");
+          }
+          if (wait !== undefined && test === undefined) {
+            throw new UsageError("--wait goes with --test only");
+          }
+          if (yes && isOff === undefined) throw new UsageError("--yes goes with --is-off only");
+          if (force && clear === undefined) throw new UsageError("--force goes with --clear only");
+          if (kill !== undefined) return await killMount(kill);
+          if (clear !== undefined) return await clearReservations(clear, force === true);
+          const path = config ?? Deno.env.get(`${PREFIX}CONFIG_FILE`) ?? CONFIG;
+          if (isOff !== undefined) return await confirmOff(isOff, mountpoint, yes === true);
+          if (check) {
+            const isConfigured = config !== undefined || exists(path);
+            return await checkAll(
+              mountpoint,
+              async () => isConfigured ? await readConfig(path) : null,
+            );
+          }
+          if (test === undefined) {
+            return await serveRequests(path, once === true);
+          }
+          await rehearse({
+            host: test,
+            mountpoint,
+            waitSeconds: wait === undefined ? WAIT_SECONDS : parseNumber(wait, 1, 86_400),
+            daemonCommand: () => readConfig(path),
+            isDaemonMeant: config !== undefined,
+          });
+        },
+      );
   },
 };
 
@@ -78,7 +105,7 @@ async function serveRequests(path: string, once: boolean): Promise<void> {
   let config = await readConfig(path);
   const env = {
     roots: [`${runtimeDir()}/fs/scoutfs`, MODULE_ROOT],
-    runner: new FenceRunner(log, "inherit"),
+    runner: new FenceRunner(log),
     serving: new Set<string>(),
     runsHere,
     log,

@@ -74,6 +74,7 @@ function linesOf(status: Status | BlindStatus): string[] {
       "merging:",
       `${merge.running ? "running" : "idle"}; log trees that wait: ${merge.finalized_log_trees}`,
     ],
+    ...unwatchedRows(status),
     ...hasKeys
       ? [[
         "keys:",
@@ -87,6 +88,14 @@ function linesOf(status: Status | BlindStatus): string[] {
     ...columns([["ROLE", "SLOT", "ADDRESS", "RID", "STATE", ...hasKeys ? ["KEY"] : []], ...nodes]),
     ...columns(facts),
   ];
+}
+
+function unwatchedRows({ unwatched, health }: Status): string[][] {
+  if (unwatched === 0 || (unwatched === null && health !== "ok")) return [];
+  const who = unwatched === null
+    ? "any node hangs: the leader is"
+    : `${unwatched} of the nodes hang: they are`;
+  return [["unknown:", `whether ${who} of the kernel module or an older version`]];
 }
 
 function columns(rows: readonly string[][]): string[] {

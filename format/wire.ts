@@ -37,6 +37,8 @@ export const CMD_FILE_LOCK = 128;
 export const CMD_TRIM = 129;
 /** Ours, only to a client that has shown GREETING_FLAG_PAUSE (cluster §32.8). */
 export const CMD_PAUSE = 130;
+/** Ours, only to a client that has shown GREETING_FLAG_HEALTH (cluster §32.10). */
+export const CMD_HEALTH = 140;
 
 /** Command names by number, for messages. */
 export const CMD_NAMES: readonly string[] = [
@@ -79,6 +81,7 @@ export const GREETING_FLAG_QUORUM = 2;
 export const GREETING_FLAG_FILE_LOCKS = 1 << 16;
 export const GREETING_FLAG_TRIM = 1 << 17;
 export const GREETING_FLAG_PAUSE = 1 << 18;
+export const GREETING_FLAG_HEALTH = 1 << 24;
 
 // Lock modes, cluster §19.7
 export const LOCK_NULL = 0;

@@ -26,6 +26,7 @@ import {
 import { findLeader, type Leader } from "./quorum/leader.ts";
 import { metaPolicy } from "./store/reserve.ts";
 import { exactly } from "./store/transaction.ts";
+import { type FenceFailure, readFenceFailures } from "./fencing/failures.ts";
 
 /** A server rewrites these blocks while they are read. */
 const TRIES = 10;
@@ -38,6 +39,7 @@ export interface Census {
   readonly mounts: readonly { rid: bigint; addr: number; isMember: boolean }[];
   /** Those that are known to have ended. They stay in `mounts` until a server reclaims them. */
   readonly ended: ReadonlySet<bigint>;
+  readonly fenceFailures: readonly FenceFailure[];
   readonly finalizedLogTrees: number;
   readonly isMerging: boolean;
   /** Blocks of the metadata device without the reserve. */
@@ -54,7 +56,11 @@ export function takeCensus(
   for (let tries = 1;; tries++) {
     try {
       const cache = new BlockCache(device, fsid, { random, limitBytes: 0 });
-      return { ...read(new SmallBlocks(device, fsid), cache, own), ended: endedOn(device, fsid) };
+      return {
+        ...read(new SmallBlocks(device, fsid), cache, own),
+        ended: new Set(listed(() => readEnded(device, fsid))),
+        fenceFailures: listed(() => readFenceFailures(device, fsid)),
+      };
     } catch (e) {
       if (tries === TRIES || !(e instanceof FsError || e instanceof FormatError)) throw e;
     }
@@ -62,16 +68,20 @@ export function takeCensus(
 }
 
 /** As for a server, a list that cannot be read adds nothing. */
-function endedOn(device: Device, fsid: bigint): Set<bigint> {
+function listed<T>(readList: () => Iterable<T>): T[] {
   try {
-    return readEnded(device, fsid);
+    return [...readList()];
   } catch (e) {
-    if (e instanceof DeviceError) return new Set();
+    if (e instanceof DeviceError) return [];
     throw e;
   }
 }
 
-function read(blocks: SmallBlocks, cache: BlockCache, own: OwnSlot | null): Omit<Census, "ended"> {
+function read(
+  blocks: SmallBlocks,
+  cache: BlockCache,
+  own: OwnSlot | null,
+): Omit<Census, "ended" | "fenceFailures"> {
   const items = <T>(root: BtreeRoot, of: (key: Key, val: Uint8Array) => T): T[] => {
     const all: T[] = [];
     forEachItem({ cache }, root, Key.ZEROS, ({ key, val }) => void all.push(of(key, val)));

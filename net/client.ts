@@ -20,6 +20,7 @@ import {
   CMD_FAREWELL,
   CMD_FILE_LOCK,
   CMD_GREETING,
+  CMD_HEALTH,
   CMD_NAMES,
   CMD_PAUSE,
   CMD_TRIM,
@@ -27,13 +28,14 @@ import {
   Greeting,
   GREETING_FLAG_FAREWELL,
   GREETING_FLAG_FILE_LOCKS,
+  GREETING_FLAG_HEALTH,
   GREETING_FLAG_PAUSE,
   GREETING_FLAG_QUORUM,
   GREETING_FLAG_TRIM,
 } from "../format/wire.ts";
 import type { Counters } from "../fs/io/counters.ts";
 import type { Device } from "../fs/io/device.ts";
-import type { Random, Reactor, Stream, TimerId } from "../fs/io/env.ts";
+import type { Ipv4Addr, Random, Reactor, Stream, TimerId } from "../fs/io/env.ts";
 import { assert, errnoOf, FsError } from "../fs/io/errors.ts";
 import type { Gate } from "../fs/io/gate.ts";
 import type { FileLockLink, FileLockParty, Pausing, ServerLink } from "../fs/io/link.ts";
@@ -46,6 +48,7 @@ import { MountedClientsReader } from "./store/mounted_clients.ts";
 import { type OwnSlot, SmallBlocks } from "./quorum/blocks.ts";
 import { requestRule } from "./requests.ts";
 import { type DeviceQueue, DirectQueue } from "../fs/io/device_queue.ts";
+import { decodeSummary, type HealthSummary } from "./health/summary.ts";
 
 export const CONNECT_TIMEOUT_MS = 1_000;
 export const RETRY_DELAY_MS = 100;
@@ -76,6 +79,8 @@ export interface ClientEnv {
   readonly gate: Gate;
   readonly log: Log;
   readonly counters?: Counters;
+  /** Answers HEALTH of the server at that address. Without it, this mount is not asked. */
+  readonly onHealth?: (summary: HealthSummary, server: Ipv4Addr) => Uint8Array;
   /** Nobody listens where the leader in this slot should. */
   readonly onRefused?: (slot: number) => void;
   /** This mount will never be a client, and no server knows it; `farewell` is still to follow. */
@@ -315,6 +320,7 @@ export class ClientConnection implements ServerLink {
     greeting.rid = rid;
     greeting.flags = GREETING_FLAG_TRIM | (slot >= 0 ? GREETING_FLAG_QUORUM : 0) |
       (this.#lockParty !== null ? GREETING_FLAG_FILE_LOCKS : 0) |
+      (this.#env.onHealth !== undefined ? GREETING_FLAG_HEALTH : 0) |
       (this.#pausing !== null ? GREETING_FLAG_PAUSE : 0) |
       (this.#farewell !== null ? GREETING_FLAG_FAREWELL : 0);
     this.#known = true;
@@ -364,8 +370,11 @@ export class ClientConnection implements ServerLink {
   // Frames
 
   #frame(leader: Leader, h: FrameHeader, payload: Uint8Array): void {
-    this.#framesReceived++;
-    this.#env.counters?.add("net_recv_messages");
+    // HEALTH also comes from a server that makes no progress with our requests.
+    if (h.cmd !== CMD_HEALTH) {
+      this.#framesReceived++;
+      this.#env.counters?.add("net_recv_messages");
+    }
     if (h.cmd === CMD_GREETING) return this.#greeted(leader, h, payload);
     if (this.#state === "active") return this.#connection.receive(h, payload);
     if (this.#state !== "retreating") throw new ProtocolError("message before the greeting");
@@ -431,6 +440,10 @@ export class ClientConnection implements ServerLink {
   }
 
   #serve(cmd: number, id: number, payload: Uint8Array): void {
+    if (cmd === CMD_HEALTH && this.#env.onHealth !== undefined) {
+      const answer = this.#env.onHealth(decodeSummary(payload), this.#stream!.peer);
+      return this.#connection.respond(cmd, id, 0, answer);
+    }
     const handler = this.#handlers.get(cmd);
     if (handler === undefined) throw new ProtocolError(`no handler for ${CMD_NAMES[cmd] ?? cmd}`);
     const term = this.#serverTerm;

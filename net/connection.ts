@@ -120,6 +120,14 @@ export class Connection {
     return Array.from(this.#pending.values(), (message) => message.cmd);
   }
 
+  /** The unanswered requests, the oldest first. */
+  openRequests(): { id: number; cmd: number; payload: Uint8Array }[] {
+    return Array.from(
+      this.#pending.values(),
+      ({ id, cmd, frame }) => ({ id, cmd, payload: frame.subarray(HEADER_BYTES) }),
+    );
+  }
+
   /** A new request; `payload` is copied. Throws ENOLINK once `abort`ed. */
   request(cmd: number, payload: Uint8Array | null, complete: Completion): void {
     this.#assertAlive();

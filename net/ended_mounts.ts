@@ -5,7 +5,7 @@
  *
  * Invariants:
  * - A mount is listed only by itself after its last write, or by its own host with proof of its death
- *   (fs/sys/host_record.ts).
+ *   (fs/sys/host_record.ts), or on the administrator's word that its host is off (cli/fenced/is_off.ts).
  * - Hosts share the blocks without a lock. That can lose an entry and never makes one up; a mount
  *   whose entry was lost is fenced.
  *

@@ -8,6 +8,7 @@
 import {
   CMD_FILE_LOCK,
   CMD_GREETING,
+  CMD_HEALTH,
   CMD_NR,
   CMD_PAUSE,
   CMD_TRIM,
@@ -18,7 +19,7 @@ import {
 export const HEADER_BYTES = 32;
 export const MAX_PAYLOAD = 1100;
 const FLAG_RESPONSE = 1;
-const OUR_COMMANDS = [CMD_FILE_LOCK, CMD_TRIM, CMD_PAUSE];
+const OUR_COMMANDS = [CMD_FILE_LOCK, CMD_TRIM, CMD_PAUSE, CMD_HEALTH];
 const MAX_WIRE_ERROR = 6;
 const TWO32 = 0x1_0000_0000;
 /** High words from here on make a number beyond 2^53−1. */

@@ -19,6 +19,32 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.mountpoint }}: {{ $value }} dead mounts wait to be fenced"
+      - alert: ScoutfsFencingFailed
+        expr: max_over_time(scoutfs_fencing_failed[2m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a host could not be fenced; scoutfs status says why, and what to do"
+      - alert: ScoutfsFencingWouldFail
+        expr: scoutfs_fence_checks_failed > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: {{ $value }} hosts could not be fenced if they failed; run scoutfs fenced --check"
+      - alert: ScoutfsNodeBlocks
+        expr: scoutfs_node_blocking_seconds >= 60
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the node at {{ $labels.node }} has kept others waiting for {{ $value }} s: {{ $labels.others }}"
+      - alert: ScoutfsNodeSilent
+        expr: scoutfs_node_silent_seconds >= 60
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the node at {{ $labels.node }} has not answered for {{ $value }} s"
+      - alert: ScoutfsMemberUnreachable
+        expr: scoutfs_member_unreachable > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: {{ $labels.others }} cannot connect to the member at {{ $labels.node }}"
       - alert: ScoutfsCorruption
         expr: scoutfs_damage > 0 or increase(scoutfs_corruptions_total[10m]) > 0
         labels: { severity: critical }

@@ -66,7 +66,7 @@ export async function rehearse(rehearsal: Rehearsal): Promise<void> {
   printLine(`ok: fencing works; mount the volume on ${victim.ip} again, unless it does so itself`);
 }
 
-async function addressOf(host: string): Promise<string> {
+export async function addressOf(host: string): Promise<string> {
   const unknown = new FsError(ENOENT, `${printable(host)}: no IPv4 address is known for this name`);
   if (host === "") throw unknown;
   return (await lookup(host, { family: 4 }).catch(() => Promise.reject(unknown))).address;
@@ -125,7 +125,7 @@ const byReservation = (paths: readonly string[], own: string): Means => ({
 const byCommand = (command: FenceCommand): Means => ({
   name: [command.run, ...command.args].join(" "),
   async fence({ rid, ip }) {
-    const runner = new FenceRunner((line) => printLine(printable(line)), "inherit");
+    const runner = new FenceRunner((line) => printLine(printable(line)));
     const status = await runner.run(command, rid, ip, () => true);
     if (status === 0) return "the command reports it as fenced";
     throw new FsError(EIO, `fence command ${printable(command.run)} failed with status ${status}`);

@@ -6,7 +6,7 @@
  * mount any more.
  */
 
-import type { FenceCommand, FenceRunner } from "../../net/fencing/command.ts";
+import { failureText, type FenceCommand, type FenceRunner } from "../../net/fencing/command.ts";
 
 export interface ScanEnv {
   /** Directories with one directory per mount, such as /run/scoutfs/fs/scoutfs. */
@@ -49,18 +49,24 @@ async function serve(env: ScanEnv, mount: string, dir: string): Promise<boolean>
   const isOpen = () => read("fenced") === "0" && read("error") === "0";
   if (rid === null || ip === null || !isOpen()) return false;
   env.log(`server ${mount} fencing rid ${rid} at IP ${ip} for ${read("reason") ?? "unknown"}`);
-  const status = await env.runner.run(env.command, rid, ip, isOpen);
+  let words = "";
+  explain(dir, failureText(env.command.run, null, words));
+  const status = await env.runner.run(env.command, rid, ip, isOpen, {
+    onWords: (latest) => explain(dir, failureText(env.command.run, null, words = latest)),
+  });
   if (status === null) return false;
   let answer = "fenced";
   if (status !== 0) {
     env.log(
       `error: server ${mount} fencing rid ${rid} saw error status ${status} from ${env.command.run}`,
     );
+    explain(dir, failureText(env.command.run, status, words));
     answer = "error";
   } else if (env.runsHere(rid)) {
     env.log(
       `error: server ${mount} fencing rid ${rid}: ${env.command.run} succeeded, but the mount runs on`,
     );
+    explain(dir, `${env.command.run} succeeded, but the mount runs on`);
     answer = "error";
   }
   try {
@@ -69,6 +75,15 @@ async function serve(env: ScanEnv, mount: string, dir: string): Promise<boolean>
     env.log(`server ${mount} withdrew its request for rid ${rid}`);
   }
   return true;
+}
+
+/** Tells the server why its request is not served, for `scoutfs status`. */
+function explain(dir: string, why: string): void {
+  try {
+    Deno.writeTextFileSync(`${dir}/why`, why);
+  } catch {
+    // The request is gone, or is the kernel module's. The daemon's log has the same words.
+  }
 }
 
 function namesIn(dir: string): string[] {

@@ -14,7 +14,7 @@ export function fenceAgentsOf(
   devices: readonly BlockDevice[],
 ): FenceAgent[] {
   const { fence, fenceRun, fenceRunArgs } = init.options;
-  const directory = new FenceDirectory(reactor, init.runtimeDir, init.fsid, init.rid);
+  const directory = new FenceDirectory(reactor, init.runtimeDir, init.fsid, init.rid, log);
   const hook = fenceRun === ""
     ? null
     : new FenceHook(fenceRun, fenceRunArgs, log, (p) => reactor.outside(p));

@@ -40,6 +40,7 @@ import { scrape } from "./state.ts";
 import { isForced } from "./umount_helper.ts";
 import { failure, runWorker, type WorkerContext } from "./worker.ts";
 import { openQueue } from "./queues.ts";
+import { healthAnswers } from "./health.ts";
 
 /**
  * How long DESTROY is answered later than it could be, so that umount(8) usually returns when nothing
@@ -80,6 +81,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     gate,
     log,
     counters,
+    onHealth: healthAnswers(context, () => link.serverTerm),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
     onRefused: (slot) => {
       if (init.options.quorumSlotNr < 0) return;

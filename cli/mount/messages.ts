@@ -12,6 +12,8 @@ import type { ClusterKey, KeyRefusal } from "../../net/keys/keyring.ts";
 import type { Slots } from "../../net/quorum/blocks.ts";
 import type { Report } from "../../net/quorum/report.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
+import { type Ipv4Addr } from "../../fs/io/env.ts";
+import { type HealthSummary } from "../../net/health/summary.ts";
 
 /** What every worker is started with. */
 export interface WorkerInit {
@@ -94,6 +96,8 @@ export type ToQuorum =
   | { do: "callRoll" }
   /** server: it has got one. */
   | { do: "slotGiven"; slots: Slots }
+  /** server: the part of the next report that would not fit into one message with it. */
+  | { do: "healthReported"; health: Report["health"] }
   | { do: "reported"; report: Report }
   | { do: "stop" }
   | { do: "serverState"; state: ServerState };
@@ -104,6 +108,10 @@ export type ToServer =
   | { do: "start"; term: number; inherited: string[]; graceMs: number }
   /** fs: see Server.handOver. */
   | { do: "handOver" }
+  /** fs: see Server.standBy. */
+  | { do: "standBy"; term: number }
+  /** main: see Server.retire. */
+  | { do: "retire" }
   /** The answer to "callRoll". */
   | { do: "rollCalled"; silent: number[] }
   /** For `scoutfs status`. */
@@ -119,6 +127,10 @@ export type ToMain =
   | { is: "ready" }
   /** fs: the term of the server that it is connected to has changed; 0: there is none. */
   | { is: "linked"; term: number }
+  /** fs: it has answered the server's HEALTH. */
+  | { is: "watched"; server: Ipv4Addr; term: number; summary: HealthSummary }
+  /** server: the answer to "retire". */
+  | { is: "retired" }
   /** server: a term could not begin. */
   | { is: "serverFailed"; errno: number; message: string }
   | { is: "keyRefused"; refusal: KeyRefusal }

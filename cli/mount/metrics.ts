@@ -8,6 +8,8 @@ import { Counter, Gauge, Registry } from "prom-client";
 import { DAMAGE_KINDS } from "../../format/damage_record.ts";
 import { listenForScrapes } from "../../fs/sys/metrics_endpoint.ts";
 import { type Scrape, STATE_HELP, type StateName } from "./state.ts";
+import { ipv4Text } from "../../format/block.ts";
+import { type Concern, type HealthSummary } from "../../net/health/summary.ts";
 
 /** What only grows while mounted, of the state. */
 const GROWING = new Set<StateName>(["requests", "writer_wait_milliseconds", "corruptions"]);
@@ -17,6 +19,9 @@ export interface MetricsParts {
   readonly ask: () => Promise<Scrape>;
   /** From the control files: does this mount's server lead, how many fence requests wait. */
   readonly server: () => { leads: boolean; fenceRequests: number };
+  /** What the server has last told this mount; null: it does not tell. */
+  readonly health: () => HealthSummary | null;
+  readonly failedFenceChecks: () => number;
 }
 
 /** The text that Prometheus reads. */
@@ -41,6 +46,15 @@ export async function metricsText(parts: MetricsParts): Promise<string> {
   gauge("server_leads", "1 while the volume's server runs in this mount", leads ? 1 : 0);
   gauge("fence_requests", "Mounts that wait to be fenced by this server", fenceRequests);
   gauge("server_answers", "1 if the volume's server answered this scrape", space === null ? 0 : 1);
+  gauge(
+    "fence_checks_failed",
+    "Hosts that this one could not fence, by its last check",
+    parts.failedFenceChecks(),
+  );
+  const health = parts.health();
+  gauge("health_known", "1 while the server tells this mount how the others are", health ? 1 : 0);
+  gauge("fencing_failed", "Mounts that could not be fenced", health?.unfenced ?? 0);
+  concernGauges(health?.concerns ?? [], registers);
   if (logTrees !== null) {
     gauge("log_trees_open", "Log trees that mounts write to", logTrees.open);
     gauge("log_trees_waiting", "Log trees that wait to be merged", logTrees.waiting);
@@ -77,6 +91,28 @@ export async function metricsText(parts: MetricsParts): Promise<string> {
     }
   }
   return await registry.metrics() + histogram(latencies, parts.labels);
+}
+
+/** Each has a series for each node that is a concern, and one without a node that is always 0. */
+function concernGauges(concerns: readonly Concern[], registers: Registry[]): void {
+  const gauge = (name: string, help: string) => {
+    const made = new Gauge({
+      name: `scoutfs_${name}`,
+      help,
+      labelNames: ["node", "others"],
+      registers,
+    });
+    made.set(0);
+    return made;
+  };
+  const blocking = gauge("node_blocking_seconds", "How long a node has kept the others waiting");
+  const silent = gauge("node_silent_seconds", "How long a node's filesystem has not answered");
+  const unreachable = gauge("member_unreachable", "Nodes that cannot connect to this member");
+  for (const { kind, addr, seconds, others, otherCount } of concerns) {
+    const labels = { node: ipv4Text(addr), others: others.map(ipv4Text).join(" ") };
+    if (kind === "unreachable") unreachable.set(labels, otherCount);
+    else (kind === "silent" || kind === "stalled" ? silent : blocking).set(labels, seconds);
+  }
 }
 
 /** The text format knows these three escapes; one of JSON's others would spoil the whole scrape. */

@@ -4,8 +4,8 @@ import type { Ipv4Addr, Reactor } from "../../fs/io/env.ts";
 import type { FsError } from "../../fs/io/errors.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { OwnUsersOnly } from "../../fs/sys/peers/own_users.ts";
-import type { SystemReactor } from "../../fs/sys/reactor.ts";
-import type { KeyRefusal, Keyring } from "../../net/keys/keyring.ts";
+import { SystemReactor } from "../../fs/sys/reactor.ts";
+import { type ClusterKey, type KeyRefusal, Keyring } from "../../net/keys/keyring.ts";
 import { KeyedReactor } from "../../net/keys/reactor.ts";
 import { type Log, withoutRepeats } from "../../net/log.ts";
 import type { Slots } from "../../net/quorum/blocks.ts";
@@ -42,4 +42,18 @@ export function guardedNetwork(
     keyring,
     random: new SystemRandom(),
   });
+}
+
+/** For a thread without a reactor of its own. Its timers and messages go on meanwhile. */
+export async function withNetwork<T>(
+  keys: readonly ClusterKey[],
+  use: (guarded: Reactor, plain: Reactor) => Promise<T>,
+): Promise<T> {
+  const reactor = new SystemReactor();
+  try {
+    const guarded = guardedNetwork({ reactor, keyring: new Keyring(keys), log: () => {} });
+    return await reactor.runUntil(reactor.outside(use(guarded, reactor)));
+  } finally {
+    reactor.dispose();
+  }
 }

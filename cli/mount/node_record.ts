@@ -22,6 +22,8 @@ export interface NodeRecord {
   readonly ownSlot: OwnSlot | null;
   /** Of the server that it is connected to; 0: there is none. */
   readonly serverTerm: number;
+  /** Of the last server that has asked for its health. Such a leader also answers `status`. */
+  readonly watchedTerm?: number;
   readonly keyRefusals?: readonly TimedRefusal[];
   /** How it fences others, for `scoutfs fenced --test`. Older versions do not say. */
   readonly fencing?: {

@@ -21,6 +21,9 @@ import type { Scrape } from "./state.ts";
 import { writeReceipt } from "./receipt.ts";
 import type { KeyRefusal } from "../../net/keys/keyring.ts";
 import { withRefusal } from "./key_refusals.ts";
+import { type HealthSummary } from "../../net/health/summary.ts";
+import { withoutRepeats } from "../../net/log.ts";
+import { failedFenceChecks } from "./fence_checks.ts";
 
 export class Publication {
   readonly #guarded: Guarded;
@@ -28,8 +31,11 @@ export class Publication {
   readonly #ids: { readonly fsid: string; readonly rid: string };
   readonly #words: readonly string[];
   readonly #log: (line: string) => void;
+  readonly #logOnce: (line: string) => void;
   #record: MountRecord | null = null;
   #node: NodeRecord | null = null;
+  #health: HealthSummary | null = null;
+  #isNodeStale = false;
   #stopMetrics = (): void => {};
 
   /** `words`: the mount's options as they were written. */
@@ -44,6 +50,7 @@ export class Publication {
     this.#ids = { fsid: ridText(guarded.volume.fsid), rid: ridText(rid) };
     this.#words = words;
     this.#log = log;
+    this.#logOnce = withoutRepeats(log);
   }
 
   /** Before it looks for the cluster. */
@@ -68,16 +75,30 @@ export class Publication {
   }
 
   linked(serverTerm: number): void {
-    if (this.#node === null) return;
-    const node = this.#node = { ...this.#node, serverTerm };
-    this.#tryTo(() => writeNodeRecord(runtimeDir(), node));
+    if (serverTerm !== this.#node?.watchedTerm) this.#health = null;
+    this.#changeNode({ serverTerm });
+  }
+
+  /** Comes every few seconds, and so also renews a record that a full disk has left stale. */
+  watched(watchedTerm: number, summary: HealthSummary): void {
+    this.#health = summary;
+    if (this.#isNodeStale || watchedTerm !== this.#node?.watchedTerm) {
+      this.#changeNode({ watchedTerm });
+    }
   }
 
   keyRefused(refusal: KeyRefusal): void {
+    this.#changeNode({ keyRefusals: withRefusal(this.#node?.keyRefusals, refusal) });
+  }
+
+  #changeNode(change: Partial<NodeRecord>): void {
     if (this.#node === null) return;
-    const keyRefusals = withRefusal(this.#node.keyRefusals, refusal);
-    const node = this.#node = { ...this.#node, keyRefusals };
-    this.#tryTo(() => writeNodeRecord(runtimeDir(), node));
+    const node = this.#node = { ...this.#node, ...change };
+    this.#isNodeStale = true;
+    this.#tryTo(() => {
+      writeNodeRecord(runtimeDir(), node);
+      this.#isNodeStale = false;
+    });
   }
 
   mounted({ mountpoint, device, source }: KernelMount): void {
@@ -117,6 +138,8 @@ export class Publication {
       labels: { ...this.#ids, mountpoint },
       ask,
       server,
+      health: () => this.#health,
+      failedFenceChecks: () => failedFenceChecks(this.#ids.fsid).length,
     });
   }
 
@@ -170,7 +193,7 @@ export class Publication {
     try {
       write();
     } catch (e) {
-      this.#log(`warning: its records are out of date: ${e instanceof Error ? e.message : e}`);
+      this.#logOnce(`warning: its records are out of date: ${e instanceof Error ? e.message : e}`);
     }
   }
 }

@@ -59,6 +59,7 @@ runWorker<ToQuorum>((context) => {
   const keepaliveMs = init.options.tcpKeepaliveTimeoutMs;
   const tellServer = (message: ToServer) => post(init.serverBox, message);
   const report = new Question<Report>(() => tellServer({ do: "report" }));
+  let health: Report["health"];
   const service: QuorumService = new QuorumService({
     reactor: guardedNetwork(context, { slots, onStranger: (from) => service.heardStranger(from) }),
     random: new SystemRandom(),
@@ -117,8 +118,11 @@ runWorker<ToQuorum>((context) => {
       case "slotGiven":
         service.takeSlots(message.slots);
         break;
+      case "healthReported":
+        health = message.health;
+        break;
       case "reported":
-        report.answered(message.report);
+        report.answered({ ...message.report, health });
         break;
       case "stop":
         reactor.clearTimer(statusTimer);

@@ -39,6 +39,8 @@ import { onRequestToEnd } from "../daemon/signals.ts";
 import { ForcedUnmount } from "./umount_helper.ts";
 import { clusterAddress, vouchFor } from "./vouching.ts";
 import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
+import { Pulse } from "../../net/health/pulse.ts";
+import { keepPulsing } from "./health.ts";
 
 export interface MountParams {
   dataPath: string;
@@ -85,6 +87,8 @@ export class RunningMount {
   readonly #workers = new Workers((name, message) => this.#hear(name, message));
   readonly #attachment: Attachment;
   readonly #publication: Publication;
+  readonly #pulse: Pulse;
+  #keys: readonly ClusterKey[];
   /** What a signal does: gives the mount up, unmounts it, ends the wait for the cluster. */
   #stage: "joining" | "attached" | "leaving" = "joining";
   readonly #usable = Promise.withResolvers<void>();
@@ -104,6 +108,8 @@ export class RunningMount {
     this.#rid = params.rid;
     const name = mountName(guarded.volume.fsid, this.#rid);
     this.#params = params;
+    this.#pulse = new Pulse(params.rid);
+    this.#keys = params.keys;
     this.#guarded = guarded;
     this.#records = records;
     this.#onReady = events.onReady;
@@ -121,6 +127,7 @@ export class RunningMount {
   async run(): Promise<void> {
     const stopListening = onRequestToEnd((signal) => this.#askedToEnd(signal));
     const stopWatching = this.#watchKeys();
+    const stopPulsing = keepPulsing(this.#pulse, () => this.#keys, this.#log);
     const stopWatchingDisks = this.#params.registration?.watch(
       this.#gate,
       (e) => this.#fail("fencing", e),
@@ -144,6 +151,7 @@ export class RunningMount {
       this.#attachment.abort();
       stopListening();
       stopWatching();
+      stopPulsing();
       stopWatchingDisks?.();
       const isQuiet = await this.#lastWritesEnded();
       this.#workers.terminate();
@@ -161,7 +169,10 @@ export class RunningMount {
     return watchKeys(keys, {
       path: options.clusterKey,
       fsid: this.#guarded.volume.fsid,
-      onChange: (keys) => this.#workers.broadcast(names, { do: "setKeys", keys }),
+      onChange: (keys) => {
+        this.#keys = keys;
+        this.#workers.broadcast(names, { do: "setKeys", keys });
+      },
       log: (line) => this.#log(printable(line)),
     });
   }
@@ -280,6 +291,8 @@ export class RunningMount {
     }
     this.#workers.send("quorum", { do: "stop" });
     await this.#unlessFailed(this.#workers.said("quorum", "left"));
+    this.#workers.send("server", { do: "retire" });
+    await this.#unlessFailed(this.#workers.said("server", "retired"));
   }
 
   /** Nothing more is written; the kernel's mount goes, its users get errors. */
@@ -327,7 +340,11 @@ export class RunningMount {
       case "log":
         return this.#log(m.line);
       case "linked":
+        this.#pulse.linked(m.term);
         return this.#publication.linked(m.term);
+      case "watched":
+        this.#pulse.answered(m.server, m.term);
+        return this.#publication.watched(m.term, m.summary);
       case "keyRefused":
         return this.#publication.keyRefused(m.refusal);
       case "shortOfThreads":

@@ -43,6 +43,7 @@ runWorker<ToServer>((context) => {
     rid: init.rid,
     gate,
     keepaliveMs: init.options.tcpKeepaliveTimeoutMs,
+    evictMs: () => init.options.evictTimeoutMs,
     openStore: (superBuf, hooks) =>
       openServerStore(device, superBuf, {
         queue,
@@ -96,7 +97,14 @@ runWorker<ToServer>((context) => {
     } else if (message.do === "rollCalled") {
       rollCall.answered(message.silent);
     } else if (message.do === "report") {
-      tellQuorum({ do: "reported", report: server.report() });
+      const { health, ...report } = server.report();
+      tellQuorum({ do: "healthReported", health });
+      tellQuorum({ do: "reported", report });
+    } else if (message.do === "standBy") {
+      server.standBy(message.term);
+    } else if (message.do === "retire") {
+      server.retire();
+      tell({ is: "retired" });
     } else {
       server.stop();
     }

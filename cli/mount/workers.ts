@@ -2,7 +2,7 @@
 
 import { EIO } from "../../format/errno.ts";
 import { openMailbox, post } from "../../fs/sys/mailbox.ts";
-import type { SetKeys, ToFs, ToMain, ToQuorum, WorkerInit } from "./messages.ts";
+import type { SetKeys, ToFs, ToMain, ToQuorum, ToServer, WorkerInit } from "./messages.ts";
 
 const FILES = {
   quorum: "./quorum_worker.ts",
@@ -54,7 +54,10 @@ export class Workers {
     return this.#running.has(name);
   }
 
-  send<N extends "fs" | "quorum">(name: N, message: N extends "fs" ? ToFs : ToQuorum): void {
+  send<N extends WorkerName>(
+    name: N,
+    message: { fs: ToFs; quorum: ToQuorum; server: ToServer }[N],
+  ): void {
     post(this.#boxes[name].writeFd, message);
   }
 

@@ -11,19 +11,22 @@ import { openDevice } from "../../fs/sys/device.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { isRunning, readFile } from "../../fs/sys/host_record.ts";
 import { realPath } from "../../fs/sys/paths.ts";
-import { SystemReactor } from "../../fs/sys/reactor.ts";
 import { sourceFor } from "../../fs/sys/sockets.ts";
 import { type Census, takeCensus } from "../../net/census.ts";
-import { fingerprintOf, Keyring } from "../../net/keys/keyring.ts";
+import { type ClusterKey, fingerprintOf } from "../../net/keys/keyring.ts";
 import type { Leader } from "../../net/quorum/leader.ts";
 import { askLeader, type Report } from "../../net/quorum/report.ts";
 import { controlDir } from "../mount/control_tree.ts";
 import { readKeys } from "../mount/key_file.ts";
 import { recentRefusals } from "../mount/key_refusals.ts";
-import { guardedNetwork } from "../mount/network.ts";
+import { withNetwork } from "../mount/network.ts";
 import { type NodeRecord, nodeRecords } from "../mount/node_record.ts";
 import { type KnownDamage, knownDamage } from "./damage.ts";
 import type { Facts, LocalMount } from "./verdict.ts";
+import { ridText } from "../../format/mount_name.ts";
+import { type Ipv4Addr } from "../../fs/io/env.ts";
+import { failedFenceChecks } from "../mount/fence_checks.ts";
+import { localDiskProblems } from "./local_disks.ts";
 
 /** One of an older version, or of the kernel module, has no record as a node. */
 export type Found =
@@ -32,8 +35,7 @@ export type Found =
   & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing" | "keyRefusals">>
   & Partial<Pick<ModuleMount, "controlDir" | "data">>;
 
-/** The mounts of this host, or the one at `mountpoint`; ENOENT when there is none. */
-export function localMounts(mountpoint: string | undefined): Found[] {
+export function mountsOfHost(): Found[] {
   const all = new Map<string, Found>();
   for (const node of nodeRecords(runtimeDir())) {
     all.set(node.name, { ...node, phase: isRunning(node.pid) ? "joining" : "dead" });
@@ -46,10 +48,16 @@ export function localMounts(mountpoint: string | undefined): Found[] {
   for (const mount of moduleMounts()) {
     all.set(mount.name, { ...mount, phase: "mounted", serverTerm: null });
   }
-  let found = [...all.values()].sort((a, b) => a.mountpoint < b.mountpoint ? -1 : 1);
+  return [...all.values()].sort((a, b) => a.mountpoint < b.mountpoint ? -1 : 1);
+}
+
+/** The mounts of this host, or the one at `mountpoint`; ENOENT when there is none. */
+export function localMounts(mountpoint: string | undefined): Found[] {
+  let found = mountsOfHost();
   if (mountpoint !== undefined) {
     const path = realPath(mountpoint.replace(/(?<=.)\/+$/, ""));
-    const serving = all.get((recordAt(runtimeDir(), path) ?? moduleMountAt(path))?.name ?? "");
+    const name = (recordAt(runtimeDir(), path) ?? moduleMountAt(path))?.name;
+    const serving = found.find((mount) => mount.name === name);
     found = serving === undefined ? found.filter((m) => m.mountpoint === path) : [serving];
   }
   if (found.length > 0) return found;
@@ -61,11 +69,13 @@ export function localMounts(mountpoint: string | undefined): Found[] {
   );
 }
 
-/** `onRead`: the device has answered. Throws FsError when it cannot be read. */
+/** `onRead`: the device or the leader has answered. Throws FsError when it cannot be read. */
 export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
-  const { leader } = censusOf(mount, onRead);
+  const { leader, mounts } = censusOf(mount, onRead);
   const keys = await readKeys(mount.clusterKey ?? "", BigInt(`0x${mount.fsid}`));
-  const report = leader === null ? null : await reportOf(mount, leader, new Keyring(keys));
+  const report = leader === null ? null : (await reportsOf(mount, [leader], keys))[0];
+  onRead();
+  const unheard = await unheardMembers(mount, mounts, report, keys);
   // Again, since an answer that does not come takes its time.
   const census = censusOf(mount, onRead);
   const dir = mount.controlDir ?? controlDir(runtimeDir(), mount.name);
@@ -74,6 +84,9 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
     census,
     report: census.leader?.term === leader?.term ? report ?? publishedReport(dir) : null,
     leaderSilentSecs: census.leader === null ? null : silenceOf(dir, census.leader.slot),
+    unheard,
+    failedFenceChecks: failedFenceChecks(mount.fsid),
+    hostProblems: mount.controlDir === undefined ? localDiskProblems() : [],
     keys: keys.map(fingerprintOf),
     keyRefusals: recentRefusals(mount.keyRefusals),
   };
@@ -95,7 +108,7 @@ export function damageOf({ meta, data, fsid }: Found): KnownDamage | null {
   }
 }
 
-function censusOf({ meta, fsid, ownSlot }: Found, onRead: () => void): Census {
+export function censusOf({ meta, fsid, ownSlot }: Found, onRead: () => void): Census {
   const device = new class extends WrappedDevice {
     override read(buf: Uint8Array, off: number): void {
       super.read(buf, off);
@@ -109,17 +122,35 @@ function censusOf({ meta, fsid, ownSlot }: Found, onRead: () => void): Census {
   }
 }
 
-async function reportOf(mount: Found, leader: Leader, keyring: Keyring): Promise<Report | null> {
-  const fsid = BigInt(`0x${mount.fsid}`), reactor = new SystemReactor();
-  const network = guardedNetwork({ reactor, keyring, log: () => {} });
-  try {
-    return await reactor.runUntil(askLeader(network, sourceFor(leader.addr), fsid, leader));
-  } catch (e) {
-    if (e instanceof FsError) return null; // No route leads there.
-    throw e;
-  } finally {
-    reactor.dispose();
-  }
+/** Asks these members side by side; null for each that does not answer. */
+export function reportsOf(
+  { fsid }: Pick<Found, "fsid">,
+  members: readonly Pick<Leader, "slot" | "addr">[],
+  keys: readonly ClusterKey[],
+): Promise<(Report | null)[]> {
+  return withNetwork(keys, (network) =>
+    Promise.all(members.map(async (member) => {
+      try {
+        return await askLeader(network, sourceFor(member.addr), BigInt(`0x${fsid}`), member);
+      } catch (e) {
+        if (e instanceof FsError) return null; // No route leads there.
+        throw e;
+      }
+    })));
+}
+
+/** Members that do not lead send each other nothing until an election depends on it. */
+async function unheardMembers(
+  mount: Found,
+  mounts: Census["mounts"],
+  report: Report | null,
+  keys: readonly ClusterKey[],
+): Promise<Ipv4Addr[]> {
+  const others = (report?.health?.standbys ?? []).map(({ slot, ...addr }) => ({ slot, addr }));
+  const isMember = mounts.some(({ rid, isMember }) => isMember && ridText(rid) === mount.rid);
+  if (!isMember || others.length === 0) return [];
+  const answers = await reportsOf(mount, others, keys);
+  return others.filter((_, i) => answers[i] === null).map(({ addr }) => addr);
 }
 
 /** A leader on this host that does not report shows its fence requests as files (interfaces §4.5). */

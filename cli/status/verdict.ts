@@ -2,7 +2,8 @@
  * From the facts about a cluster to its status: what `scoutfs status --json` prints.
  *
  * Invariant: "ok" needs a leader whose server has started, this host's mount connected to it, and
- * every member mounted, and no known damage. What could not be learnt is said, in `leader.answers`.
+ * every member mounted, no concern of the leader about any node, and no known damage. What could not be
+ * learnt is said, in `leader.answers` and `unwatched`.
  */
 
 import { ipv4Text } from "../../format/block.ts";
@@ -15,6 +16,10 @@ import { mayRun, previousLeaders, type SlotRecord } from "../../net/quorum/block
 import { votesNeeded } from "../../net/quorum/election.ts";
 import { OTHER_MOUNTS, type Report, type Trouble } from "../../net/quorum/report.ts";
 import { damageProblems, type KnownDamage } from "./damage.ts";
+import { printable } from "../../format/text.ts";
+import { type Ipv4Addr } from "../../fs/io/env.ts";
+import { type FailedCheck } from "../mount/fence_checks.ts";
+import { concernText, isCritical, type ShownConcern, shownConcern } from "./concerns.ts";
 
 /** A leader sends ten heartbeats a second. */
 const SILENT_SECS = 2;
@@ -31,6 +36,8 @@ export interface LocalMount {
   readonly phase: "joining" | "mounted" | "leaving" | "dead";
   /** Of the server that it is connected to; 0: there is none; null: its version does not say. */
   readonly serverTerm: number | null;
+  /** The leader of this term is known to be of a version that answers. */
+  readonly watchedTerm?: number;
 }
 
 export interface Facts {
@@ -44,6 +51,11 @@ export interface Facts {
   readonly damage?: KnownDamage | null;
   /** Why the record of damage could not be read. */
   readonly whyNoDamage?: string;
+  /** Members that answer the leader, but not the datagrams of this one. */
+  readonly unheard?: readonly Ipv4Addr[];
+  readonly failedFenceChecks?: readonly FailedCheck[];
+  /** Warnings about this host's own disks. */
+  readonly hostProblems?: readonly string[];
 }
 
 /** By their exit status, as monitoring plugins have it. */
@@ -72,7 +84,10 @@ export interface Status {
   readonly quorum: { slots: number; mounted: number; needed: number; open_slots: number };
   readonly members: readonly Node[];
   readonly clients: readonly Node[];
-  readonly fencing: readonly { rid: string; address: string; state: Trouble }[];
+  readonly fencing: readonly { rid: string; address: string; state: Trouble; why?: string }[];
+  readonly concerns: readonly ShownConcern[];
+  /** How many nodes are of a kind that cannot show its health; null: the leader does not say. */
+  readonly unwatched: number | null;
   readonly merge: { finalized_log_trees: number; running: boolean };
   /** Fingerprints of this mount's keys. It sends with the first. */
   readonly keys: readonly string[];
@@ -93,6 +108,8 @@ export function blindStatus({ mountpoint, fsid, rid }: LocalMount, problem: stri
     members: [],
     clients: [],
     fencing: [],
+    concerns: [],
+    unwatched: null,
     merge: null,
     keys: [],
     damage: null,
@@ -174,15 +191,45 @@ function findingsOf(facts: Facts): Findings {
     members,
     clients,
     fencing: troubled.filter(({ trouble }) => trouble.startsWith("fenc"))
-      .map(({ rid, addr, trouble }) => ({ rid, address: ipv4Text(addr), state: trouble })),
+      .map(({ rid, addr, trouble, ...why }) => ({
+        rid,
+        address: ipv4Text(addr),
+        state: trouble,
+        ...why,
+      })),
+    concerns: report?.health?.concerns.map(shownConcern) ?? [],
+    unwatched: report?.health?.unwatched ?? null,
     merge: { finalized_log_trees: census.finalizedLogTrees, running: census.isMerging },
     keys: facts.keys ?? [],
     damage: facts.damage ?? null,
   };
 }
 
+function troubledOf(facts: Facts): (Report["troubled"][number] & { why?: string })[] {
+  const failed = facts.census.fenceFailures.filter(({ rid }) => isStillMissed(facts, rid))
+    .map(({ rid, addr, why }) => ({
+      rid: ridText(rid),
+      addr,
+      trouble: "fencing failed" as const,
+      why: printable(why),
+    }));
+  return [
+    ...failed,
+    ...reportedTroubles(facts).filter((t) => !failed.some(({ rid }) => rid === t.rid)),
+  ];
+}
+
+/** Servers of other versions leave the record of failed fencing as it is, so it can be out of date. */
+function isStillMissed({ mount, census, report }: Facts, rid: bigint): boolean {
+  const remembered = [...census.mounts, ...previousLeaders(census.slots, Infinity, 0n)];
+  if (census.ended.has(rid) || !remembered.some((other) => other.rid === rid)) return false;
+  if (report === null) return mount.serverTerm === 0 || mount.serverTerm === mount.watchedTerm;
+  const trouble = report.troubled.find((t) => t.rid === ridText(rid))?.trouble;
+  return trouble === undefined ? report.server !== "up" : trouble !== "fenced";
+}
+
 /** Without a report the device still shows the former leaders that a new one has to fence. */
-function troubledOf({ census: { leader, slots, ended }, report }: Facts): Report["troubled"] {
+function reportedTroubles({ census: { leader, slots, ended }, report }: Facts): Report["troubled"] {
   if (report !== null || leader === null) return report?.troubled ?? [];
   return previousLeaders(slots, leader.term, leader.rid).filter(({ rid }) => !ended.has(rid)).map((
     { slot, rid },
@@ -194,10 +241,16 @@ function troubledOf({ census: { leader, slots, ended }, report }: Facts): Report
 }
 
 /** What keeps this host from using the volume. */
-function criticalProblems(facts: Facts, { quorum, fencing }: Findings): string[] {
+function criticalProblems(facts: Facts, { quorum, fencing, concerns }: Findings): string[] {
   const { mount, census: { leader } } = facts;
   const problems = fencing.filter(({ state }) => state === "fencing failed")
-    .map(({ address }) => `the mount at ${address} could not be fenced`);
+    .map(({ address, why }) =>
+      `the mount at ${address} could not be fenced${
+        why === undefined ? "" : ` (${why})`
+      }: repair ` +
+      `that, or switch the host off and run \`scoutfs fenced --is-off ${address}\``
+    );
+  problems.push(...concerns.filter((c) => isCritical(c, mount.rid)).map(concernText));
   if (mount.phase === "dead") problems.push("the process of this mount has ended");
   const ofLeader = leader === null
     ? `there is no leader: ${quorum.mounted} of ${quorum.slots} members are mounted, ` +
@@ -233,11 +286,33 @@ function leaderProblem(facts: Facts, leader: NonNullable<Census["leader"]>): str
   const isGone = events[QUORUM_EVENT_BEGIN].rid !== leader.rid || census.ended.has(leader.rid);
   if (isGone) return `${name} is gone`;
   if (events[QUORUM_EVENT_FENCE].term < leader.term) return `${name} has not started its server`;
-  const isSilent = ridText(leader.rid) !== mount.rid && (leaderSilentSecs ?? 0) >= SILENT_SECS;
+  const isSilent = ridText(leader.rid) === mount.rid
+    ? mount.watchedTerm === leader.term
+    : (leaderSilentSecs ?? 0) >= SILENT_SECS;
   return isSilent || mount.serverTerm === 0 ? `${name} does not answer` : null;
 }
 
-function warningsOf(facts: Facts, { members, clients }: Findings): string[] {
+/** What would go wrong at the next election or failure. */
+function risksOf(facts: Facts): string[] {
+  const { mount, census: { leader }, report, unheard = [], failedFenceChecks = [] } = facts;
+  const isLeaderUnheard = leader !== null && report === null && mount.watchedTerm === leader.term &&
+    leaderProblem(facts, leader) === null;
+  return [
+    ...(isLeaderUnheard ? [leader.addr] : unheard).map((addr) =>
+      `the member at ${
+        formatAddr(addr)
+      } does not answer this host by UDP: it hangs, or its port is closed`
+    ),
+    ...failedFenceChecks.map(({ address, why }) =>
+      `fencing ${address} would fail (${
+        printable(why)
+      }): repair that, and run \`scoutfs fenced --check\``
+    ),
+    ...facts.hostProblems ?? [],
+  ];
+}
+
+function warningsOf(facts: Facts, { members, clients, concerns }: Findings): string[] {
   const { mount, census, report, whyNoDamage } = facts;
   const words: Partial<Record<Node["state"], string>> = { fencing: "being fenced" };
   const warnings = [...members, ...clients]
@@ -246,6 +321,10 @@ function warningsOf(facts: Facts, { members, clients }: Findings): string[] {
     .map(({ slot, address, state }) =>
       `the ${slot === null ? "client" : "member"} at ${address} is ${words[state] ?? state}`
     );
+  warnings.push(
+    ...concerns.filter((c) => !isCritical(c, mount.rid)).map(concernText),
+    ...risksOf(facts),
+  );
   if (mount.phase === "leaving") warnings.push("this mount is leaving the cluster");
   if (report?.server === "busy") {
     warnings.push("the server was busy for over a second, or cannot read its metadata device");

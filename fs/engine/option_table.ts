@@ -50,6 +50,8 @@ export interface MountOptions {
   orphanScanDelayMs: number;
   /** After all members have died: how long a new leader waits for hosts that still boot, ms. */
   fenceBootWaitMs: number;
+  /** After so long without life, a mount that others wait for is fenced, ms; 0: never. */
+  evictTimeoutMs: number;
   /** Silence after which this quorum member starts an election, ms. */
   quorumHeartbeatTimeoutMs: number;
   /** −1: not a quorum member. */
@@ -101,6 +103,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   assumeFenced: false,
   fence: "",
   fenceBootWaitMs: 30000,
+  evictTimeoutMs: 300000,
   fenceRun: "",
   metrics: "",
   fenceRunArgs: [],
@@ -304,6 +307,13 @@ export const OPTION_TABLE: readonly OptionRow[] = [
     "fenceBootWaitMs",
     [0, 3600000],
     "after a power cut, how long the leader waits for the other hosts before it fences them",
+  ),
+  number(
+    "evict_timeout_ms",
+    "evictTimeoutMs",
+    [0, 86400000],
+    "the leader fences a node that others wait for after so long without life, 30 s at the least; 0: never",
+    { live: true },
   ),
   number(
     "tcp_keepalive_timeout_ms",

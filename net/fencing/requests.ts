@@ -11,6 +11,7 @@ import { ridText } from "../../format/mount_name.ts";
 import type { TimerId, Timers } from "../../fs/io/env.ts";
 import type { Log } from "../log.ts";
 import { ipv4Text } from "../../format/block.ts";
+import { type FenceFailure } from "./failures.ts";
 
 export type FenceReason = "client_recovery" | "client_reconnect" | "quorum_block_leader";
 export type FenceState = "pending" | "fenced" | "error";
@@ -28,6 +29,8 @@ export interface FenceRequest {
   readonly state: FenceState;
   /** The mount was not fenced: it had said farewell. */
   readonly harmless?: boolean;
+  /** An agent's latest words on why the mount is not fenced yet. They are only shown to people. */
+  why?: string;
 }
 
 /** Something that can fence: a daemon watching a directory, a command, an oracle in tests. */
@@ -47,6 +50,8 @@ export interface FenceEnv {
   /** True only if that mount can certainly never write again. */
   readonly knownDead: (rid: bigint) => boolean;
   readonly log: Log;
+  /** Called before the failure of a request ends its server. */
+  readonly onFailed?: (failure: FenceFailure) => void;
 }
 
 interface Entry extends FenceRequest {
@@ -95,6 +100,9 @@ export class FenceRequests {
     entry.timer = timers.setTimer(FENCE_LIMIT_MS, () => {
       entry.timer = null;
       log(`fencing ${ridText(rid)} was not confirmed within ${FENCE_LIMIT_MS / 1000} s`);
+      entry.why = `no answer within ${FENCE_LIMIT_MS / 1000} s: ${
+        entry.why ?? "the leader has no fence_run=, and no fencing daemon has served the request"
+      }`;
       this.#settle(entry, "error");
     });
     for (const agent of agents) {
@@ -181,6 +189,11 @@ export class FenceRequests {
     entry.state = state;
     this.#stopTimer(entry);
     this.#env.log(`fence request for ${ridText(entry.rid)}: ${state}`);
+    if (state === "error") {
+      const { rid, ip: addr, why = "the fencing daemon reports an error; see its log" } = entry;
+      this.#env.log(`error: the mount at ${ipv4Text(addr)} could not be fenced: ${why}`);
+      this.#env.onFailed?.({ rid, addr, why });
+    }
     this.onChange();
   }
 

@@ -39,11 +39,13 @@ export class ReservationAgent implements FenceAgent {
   async #serve(request: FenceRequest, answer: (ok: boolean) => void): Promise<void> {
     const { timers, preempt, fallback, log } = this.env, logFailure = withoutRepeats(log);
     const isWanted = () => this.#open.has(request) && request.state === "pending";
+    request.why = "fence=scsi waits for the disks";
     for (; isWanted(); await sleep(timers, RETRY_MS)) {
       try {
         await preempt(request.rid);
       } catch (e) {
         if (!(e instanceof FsError)) throw e;
+        request.why = `fence=scsi: ${e.message}`;
         logFailure(`fence=scsi cannot fence ${ridText(request.rid)}: ${e.message}`);
         // Of two mounts that fence each other, the loser must not switch the winner off.
         if (fallback === null || isSelfFenced(e)) continue;

@@ -30,7 +30,7 @@ import {
 import { type Slots, slotsOf, type SmallBlocks } from "./blocks.ts";
 
 /** Where the first member is found, and where later ones ask: small blocks before the super block. */
-const FIRST_BLKNO = 15;
+export const FIRST_BLKNO = 15;
 const ASK_BLKNO = 1, ASK_BLOCKS = 7;
 /** All that `SlotQuestions` reads: older versions also ask in those of ../ended_mounts.ts. */
 export const ASK_BLKNOS = Array.from({ length: 14 }, (_, i) => ASK_BLKNO + i);

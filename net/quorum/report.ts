@@ -8,6 +8,9 @@
  *
  * Who asks with WITH_KEYS also gets entries of the kinds KEY and NO_KEY, with a fingerprint in place of
  * the address. That of rid 0 is for all connected mounts that have no entry of their own.
+ *
+ * Who asks a running server with WITH_HEALTH first gets le32 HEALTH, a le32 length, and so many bytes
+ * of net/health/summary.ts.
  */
 
 import { ridText } from "../../format/mount_name.ts";
@@ -18,11 +21,20 @@ import { type ClusterKey, fingerprintOf } from "../keys/keyring.ts";
 import { tagged } from "./introduction.ts";
 import type { Leader } from "./leader.ts";
 import type { QueuedBlocks } from "./queued_blocks.ts";
+import { FormatError } from "../../format/bytes.ts";
+import {
+  decodeSummary,
+  encodeSummary,
+  encodeWords,
+  type HealthSummary,
+  wordReader,
+} from "../health/summary.ts";
 
 /** What `version` says in the question. */
 export const STATUS = 0x5343_0006;
 /** In the bits above STATUS. Older versions ignore it, and would not understand the longer answer. */
-export const WITH_KEYS = 1;
+export const WITH_KEYS = 1, WITH_HEALTH = 2;
+const HEALTH = 0x5343_0007, HEALTH_AT = 8;
 /** More are not reported: a datagram, and a message between threads, have an end. */
 export const MAX_TROUBLED = 48;
 const MAX_KEYS = 16;
@@ -44,6 +56,8 @@ export interface Report {
   readonly troubled: readonly { rid: string; addr: number; trouble: Trouble }[];
   /** Fingerprints of the keys by which mounts are connected, by rid or for OTHER_MOUNTS. */
   readonly keys?: Readonly<Record<string, string>>;
+  /** Only of a server that is up, and not of an older version. */
+  readonly health?: HealthSummary | undefined;
 }
 
 /** The commonest key is told once. If too many mounts have others, it is not told for whom. */
@@ -90,8 +104,9 @@ export class Reporter {
 }
 
 export function encodeReport(
-  { server, troubled, keys = {} }: Report,
+  { server, troubled, keys = {}, health }: Report,
   withKeys: boolean,
+  withHealth = false,
 ): Uint8Array {
   const entries = [
     ...troubled.map(({ rid, addr, trouble }) => ({
@@ -114,7 +129,22 @@ export function encodeReport(
     v.setUint32(at + 8, value, true);
     v.setUint8(at + 12, kind);
   });
-  return new Uint8Array(v.buffer);
+  const report = new Uint8Array(v.buffer);
+  if (!withHealth || health === undefined) return report;
+  const summary = encodeSummary(health);
+  return Uint8Array.of(...encodeWords([HEALTH, summary.length]), ...summary, ...report);
+}
+
+function decodeAnswer(bytes: Uint8Array): Report | null {
+  try {
+    const next = wordReader(bytes);
+    if (next() !== HEALTH) return decodeReport(bytes);
+    const end = HEALTH_AT + next(), report = decodeReport(bytes.subarray(end));
+    return report && { ...report, health: decodeSummary(bytes.subarray(HEALTH_AT, end)) };
+  } catch (e) {
+    if (e instanceof FormatError) return null;
+    throw e;
+  }
 }
 
 /** Null where it is none. */
@@ -133,24 +163,24 @@ function decodeReport(bytes: Uint8Array): Report | null {
   return server === undefined ? null : { server, troubled, keys };
 }
 
-/** Asks from the address `source` of this host; null: no answer came. */
+/** Asks from the address `source` of this host; null: no answer came. Other members answer too. */
 export async function askLeader(
   reactor: Reactor,
   source: number,
   fsid: bigint,
-  leader: Leader,
+  leader: Pick<Leader, "slot" | "addr">,
 ): Promise<Report | null> {
   const question = QuorumMessage.alloc(), answer = Promise.withResolvers<Report | null>();
   Object.assign(question, {
     fsid,
-    version: tagged(STATUS, WITH_KEYS),
+    version: tagged(STATUS, WITH_KEYS | WITH_HEALTH),
     type: QUORUM_MSG_VOTE,
     from: leader.slot,
   });
   question.seal();
   const socket = reactor.bindUdp({ addr: source, port: 0 }, (bytes, { addr, port }) => {
     const isLeader = addr === leader.addr.addr && port === leader.addr.port;
-    if (isLeader) answer.resolve(decodeReport(bytes));
+    if (isLeader) answer.resolve(decodeAnswer(bytes));
   });
   let timer: TimerId = 0;
   const ask = (left: number): void => {

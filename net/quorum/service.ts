@@ -56,7 +56,7 @@ import {
 } from "./election.ts";
 import { Canvass, CANVASS_ASK, CANVASS_MS, CANVASS_NO, CANVASS_YES, MISSED_MS } from "./canvass.ts";
 import { copyError, HELLO, Newcomers, STRANGER, tagged, tagOf, untagged } from "./introduction.ts";
-import { encodeReport, type Report, Reporter, STATUS, WITH_KEYS } from "./report.ts";
+import { encodeReport, type Report, Reporter, STATUS, WITH_HEALTH, WITH_KEYS } from "./report.ts";
 import { RollCall } from "./roll_call.ts";
 import { SlotWatch } from "./slot_watch.ts";
 import { QuorumTraffic } from "./status.ts";
@@ -464,7 +464,7 @@ export class QuorumService {
         if (tag === tagOf(this.#env.rid)) this.#leaveAsStranger(from);
         return true;
       case STATUS:
-        void this.#answerStatus(source, (tag & WITH_KEYS) !== 0);
+        void this.#answerStatus(source, tag);
         return true;
       case CANVASS_ASK: {
         const there = this.role === "leader" || (this.#leaderSlot >= 0 && !this.#isLeaderMissed);
@@ -483,11 +483,14 @@ export class QuorumService {
     return true;
   }
 
-  async #answerStatus(to: Ipv4Addr, withKeys: boolean): Promise<void> {
+  async #answerStatus(to: Ipv4Addr, wanted: number): Promise<void> {
     if (this.#reporter === null) return;
     const report = await this.#reporter.report();
     if (this.#phase !== "ended" && this.#env.gate.open) {
-      this.#socket!.send(encodeReport(report, withKeys), to);
+      this.#socket!.send(
+        encodeReport(report, (wanted & WITH_KEYS) !== 0, (wanted & WITH_HEALTH) !== 0),
+        to,
+      );
     }
   }
 

@@ -173,6 +173,11 @@ export class LockServer {
     }
   }
 
+  /** Who waits for the lock that a message names. */
+  waitersOf(payload: Uint8Array): LockHolder[] {
+    return this.#find(payload, 0)?.requested.map(({ holder }) => holder) ?? [];
+  }
+
   /** A snapshot of every lock. */
   *locks(): Generator<LockView> {
     const view = (e: Entry): { holder: LockHolder; mode: number } => ({

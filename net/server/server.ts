@@ -37,6 +37,7 @@ import { Lobby } from "./lobby.ts";
 import { type GiverEnv, giveSlots } from "./slot_giver.ts";
 import { ServerTerm } from "./term.ts";
 import type { ServerStore } from "../store/interface.ts";
+import { FenceFailures } from "../fencing/failures.ts";
 
 /**
  * How long a starting server waits until earlier leaders are fenced (cluster §8): each request has
@@ -72,6 +73,8 @@ export interface ServerEnv extends Access, GiverEnv {
   readonly gate: Gate;
   /** Mount option `tcp_keepalive_timeout_ms`. */
   readonly keepaliveMs: number;
+  /** Mount option `evict_timeout_ms`. Without it, nobody is evicted. */
+  readonly evictMs?: () => number;
   /** Opens the volume's structures; `superBuf` is the super block read after fencing, owned. */
   readonly openStore: (superBuf: Uint8Array, hooks: StoreHooks) => ServerStore;
   readonly fenceAgents: readonly FenceAgent[];
@@ -97,16 +100,28 @@ export class Server implements ServerControl {
   /** See `handOver`. */
   #isLeaving = false;
   readonly #ended: EndedMounts;
+  readonly #failures: FenceFailures;
+  /** The super block had this member's slot when the term began. */
+  #isRecorded = false;
+  /** The last term that this server began, and the last that its mount has followed. See `standBy`. */
+  #ledTerm = 0;
+  #followedTerm = 0;
+  #standby: Listener | null = null;
   readonly #knownDead = (rid: bigint): boolean => this.#env.knownDead(rid) || this.#ended.has(rid);
 
   constructor(env: ServerEnv) {
     this.#env = env;
     this.#ended = new EndedMounts(env.queue ?? new DirectQueue(env.device), env.fsid, env.log);
+    this.#failures = new FenceFailures(env.device, env.fsid, env.log);
     this.#fences = new FenceRequests({
       timers: env.reactor,
       agents: env.fenceAgents,
       knownDead: this.#knownDead,
       log: env.log,
+      onFailed: (failure) => {
+        // The commit that admits a client also records the slot.
+        if (this.#isRecorded || (this.#term?.clientCount ?? 0) > 0) this.#failures.add(failure);
+      },
     });
   }
 
@@ -138,6 +153,7 @@ export class Server implements ServerControl {
       server: this.#state,
       troubled: listed.map(([rid, t]) => ({ rid: ridText(rid), ...t })),
       keys: keysReport(this.#lobby?.keys() ?? []),
+      health: term?.health.summary(),
     };
   }
 
@@ -150,8 +166,37 @@ export class Server implements ServerControl {
     return this.#lobby?.isOpen ? this.#term!.handOver() : Promise.resolve();
   }
 
+  /**
+   * This member's mount follows the server of `term`. Until it leads itself, it accepts connections
+   * and closes them, so that others can see that its port is open. It must not do so earlier: a
+   * refused connection tells the others that a leader at this address has died.
+   */
+  standBy(term: number): void {
+    const { reactor, slots, slot, keepaliveMs, log } = this.#env;
+    this.#followedTerm = term;
+    if (term <= this.#ledTerm || this.#state !== "down") return;
+    try {
+      this.#standby ??= reactor.listenTcp(slots[slot]!, { keepaliveMs }, (probe) => probe.close());
+    } catch (e) {
+      if (!(e instanceof FsError)) throw e;
+      log(`warning: this member could not lead: ${e.message}`);
+    }
+  }
+
+  /** This member leaves the quorum, and frees its port for the next mount of its host. */
+  retire(): void {
+    this.#stopStandingBy(Infinity);
+  }
+
+  #stopStandingBy(ledTerm: number): void {
+    this.#ledTerm = Math.max(this.#ledTerm, ledTerm);
+    this.#standby?.close();
+    this.#standby = null;
+  }
+
   start(term: number, inherited: readonly bigint[], graceMs = 0): void {
     assert(this.#state === "down", `server start while ${this.#state}`);
+    this.#stopStandingBy(term);
     this.#stopRequested = false;
     this.#enter("starting");
     this.#start(term, inherited, graceMs).catch((e) => {
@@ -178,7 +223,8 @@ export class Server implements ServerControl {
     const addr = slots[slot]!, graceEnd = reactor.now() + graceMs;
     log(`server of term ${term} starting at ${ipv4Text(addr.addr)}:${addr.port}`);
     const blocks = new SmallBlocks(this.#env.device, fsid);
-    this.#takeSlots(blocks.readSuper().qconf);
+    this.#isRecorded = this.#takeSlots(blocks.readSuper().qconf);
+    this.#failures.load();
     await this.#fencePreviousLeaders(blocks, term, inherited, graceMs);
     const lobby = this.#lobby = new Lobby(reactor, log);
     this.#listener = reactor.listenTcp(addr, { keepaliveMs }, (stream) => lobby.accept(stream));
@@ -205,6 +251,10 @@ export class Server implements ServerControl {
       lookForProofs: () => this.#ended.refresh(),
       rid: this.#env.rid,
       onReclaimed: (client) => this.#env.onReclaimed?.(client),
+      onRecovered: () => this.#failures.clear(),
+      slots,
+      unfenced: () => this.#failures.count,
+      evictMs: () => this.#env.evictMs?.() ?? 0,
       get votesNeeded() {
         return votesNeeded(presentSlots(slots).length);
       },
@@ -313,6 +363,7 @@ export class Server implements ServerControl {
     this.#store = null;
     this.#term = null;
     this.#enter("down");
+    this.standBy(this.#followedTerm);
   }
 
   #enter(state: ServerState): void {

@@ -21,6 +21,7 @@ import {
   Greeting,
   GREETING_FLAG_FAREWELL,
   GREETING_FLAG_FILE_LOCKS,
+  GREETING_FLAG_HEALTH,
   GREETING_FLAG_PAUSE,
   GREETING_FLAG_QUORUM,
   GREETING_FLAG_TRIM,
@@ -42,6 +43,9 @@ import { requestRule, ROOTS_BYTES } from "../requests.ts";
 import { type ClientEvents, ServerClient } from "./connected_client.ts";
 import type { ServerSocket, SocketEvents } from "./greeting_socket.ts";
 import type { ServerStore } from "../store/interface.ts";
+import { ridOfPulse } from "../health/pulse.ts";
+import { ROUND_MS } from "../health/summary.ts";
+import { HealthWatch, type WatchEnv } from "./health_watch.ts";
 
 /** How long a client may be without a socket before it is fenced (cluster §12.3). */
 export const RECONNECT_WAIT_MS = 20_000;
@@ -55,7 +59,7 @@ const MAX_LAST_SEQS = 1024;
 /** The greeting response took seq 1. */
 const FIRST_SEQ = 2;
 
-export interface TermEnv {
+export interface TermEnv extends Pick<WatchEnv, "slots" | "unfenced" | "evictMs"> {
   readonly reactor: Reactor;
   readonly gate: Gate;
   readonly log: Log;
@@ -68,6 +72,8 @@ export interface TermEnv {
   /** Resolves when `knownDead` knows what other hosts have recorded. */
   readonly lookForProofs: () => Promise<void>;
   readonly onReclaimed: (rid: bigint) => void;
+  /** Every mount of earlier terms has come back or was reclaimed. */
+  readonly onRecovered: () => void;
   /** Of the mount that runs this server. */
   readonly rid: bigint;
   readonly votesNeeded: number;
@@ -83,6 +89,7 @@ interface GreetingRequest {
   readonly quorum: boolean;
   readonly fileLocks: boolean;
   readonly pauses: boolean;
+  readonly knowsHealth: boolean;
   /** The flags of our own additions that it has set; the response repeats them. */
   readonly additions: number;
 }
@@ -92,6 +99,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   readonly fileLocks: FileLockServer;
   readonly recovery: Recovery;
   readonly openMaps: OpenMaps;
+  readonly health: HealthWatch;
   readonly #env: TermEnv;
   readonly #farewells: FarewellWorker;
   readonly #clients = new Map<bigint, ServerClient>();
@@ -106,6 +114,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   readonly #logRefusal: Log;
   #drained: (() => void) | null = null;
   #recheckTimer: TimerId | null = null;
+  #healthTimer: TimerId | null = null;
   /** See `handOver`; null: this leader is not leaving. */
   #handedOver: PromiseWithResolvers<void> | null = null;
 
@@ -125,6 +134,17 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     });
     this.fileLocks = new FileLockServer(() => this.recovery.locksPending);
     this.openMaps = new OpenMaps(() => this.recovery.greetingsPending);
+    this.health = new HealthWatch({
+      ...env,
+      waitersOf: (invalidation) => this.locks.waitersOf(invalidation),
+      evict: (client, silentMs) => {
+        env.log(
+          `warning: client ${ridText(client.rid)} is evicted: others wait for it, ` +
+            `and it has shown no life for ${Math.floor(silentMs / 1000)} s`,
+        );
+        this.#giveUp(client);
+      },
+    });
     const votesNeeded = () => this.#areAllPaused() ? 0 : env.votesNeeded;
     this.#farewells = new FarewellWorker({
       mounted: () =>
@@ -168,6 +188,15 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#fenceUnrecovered(mounted.map((m) => m.rid).filter((rid) => knownDead(rid)));
     this.#reclaimSettled();
     this.#armRecheck();
+    this.#watchHealth();
+  }
+
+  #watchHealth(): void {
+    if (this.#stopping) return;
+    this.#healthTimer = this.#env.reactor.setTimer(ROUND_MS, () => {
+      this.#guard(() => this.health.round());
+      this.#watchHealth();
+    });
   }
 
   /**
@@ -199,6 +228,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#stopping = true;
     const farewells = this.#farewells.stop();
     if (this.#recheckTimer !== null) this.#env.reactor.clearTimer(this.#recheckTimer);
+    if (this.#healthTimer !== null) this.#env.reactor.clearTimer(this.#healthTimer);
     await farewells;
     await this.#reclaiming;
     for (const socket of [...this.#sockets]) socket.fail("server stops");
@@ -234,6 +264,11 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     const { store, fences, allows } = this.#env;
     if (!allows(socket.stream.peer.addr)) {
       return this.#refuse(socket, id, EINVAL, "not in a network of allow_from");
+    }
+    const pulsing = this.#clients.get(ridOfPulse(payload) ?? 0n);
+    if (pulsing !== undefined) {
+      this.health.pulsed(pulsing);
+      return socket.fail("it was a pulse");
     }
     const g = this.#readGreeting(payload);
     if (typeof g === "string") return this.#refuse(socket, id, EINVAL, g);
@@ -272,6 +307,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         quorum: (flags & GREETING_FLAG_QUORUM) !== 0,
         fileLocks: (flags & GREETING_FLAG_FILE_LOCKS) !== 0,
         pauses: (flags & GREETING_FLAG_PAUSE) !== 0,
+        knowsHealth: (flags & GREETING_FLAG_HEALTH) !== 0,
         additions: flags & (GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_TRIM),
       };
     } catch (e) {
@@ -303,6 +339,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       this.#clients.set(g.rid, client);
     }
     this.#rebind(client, socket, id, g.additions);
+    if (!known) this.health.add(client, g.knowsHealth);
     this.recovery.clear(g.rid, PENDING_GREETING);
     if (firstContact) {
       if (this.recovery.hasLocksPending(g.rid) && !client.recovering) {
@@ -355,17 +392,20 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   }
 
   #awaitReconnect(client: ServerClient): void {
-    const { reactor, fences } = this.#env;
+    const { reactor } = this.#env;
     if (client.reconnectTimer !== null) return;
     client.reconnectTimer = reactor.setTimer(RECONNECT_WAIT_MS, () => {
       client.reconnectTimer = null;
-      this.#guard(() => {
-        // A mount says farewell after its last write: there is nothing to cut it off from.
-        const harmless = this.#farewells.waits(client.rid);
-        fences.start(client.rid, client.peer.addr, "client_reconnect", harmless);
-        this.#destroy(client);
-      });
+      this.#guard(() => this.#giveUp(client));
     });
+    this.#armRecheck();
+  }
+
+  #giveUp(client: ServerClient): void {
+    // A mount says farewell after its last write: there is nothing to cut it off from.
+    const harmless = this.#farewells.waits(client.rid);
+    this.#env.fences.start(client.rid, client.peer.addr, "client_reconnect", harmless);
+    this.#destroy(client);
     this.#armRecheck();
   }
 
@@ -378,6 +418,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (client.reconnectTimer !== null) this.#env.reactor.clearTimer(client.reconnectTimer);
     client.reconnectTimer = null;
     client.connection = null;
+    this.health.remove(client);
     client.recovering = false;
     if (client.pause === "asked") client.pause = "possible";
     client.dropSocket("connection destroyed");
@@ -500,6 +541,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
 
   #recoveryFinished(): void {
     this.#env.log("all clients recovered");
+    if (!this.#stopping && !this.#env.fences.anyErrored) this.#env.onRecovered();
     this.openMaps.serveQueued();
     this.locks.recoveryFinished();
     this.fileLocks.recoveryFinished();

@@ -1,11 +1,14 @@
 # What the fence commands beside this file share (docs/filesystem/fencing.md).
 
 conf=${SCOUTFS_FENCE_DIR:-/etc/scoutfs}
+# Seconds since the boot, which a step of the clock does not change.
+now() { read -r up _ </proc/uptime && echo "${up%.*}"; }
 # The server waits 30 seconds for an answer.
-deadline=$(($(date +%s) + ${SCOUTFS_FENCE_SECONDS:-25}))
+seconds=${SCOUTFS_FENCE_SECONDS:-25}
+deadline=$(($(now) + seconds))
 
 fail() {
-  echo "${0##*/}: $SCOUTFS_FENCED_REQ_IP is not fenced: $*" >&2
+  echo "${0##*/}: $SCOUTFS_FENCED_REQ_IP ${outcome:-is not fenced}: $*" >&2
   exit 1
 }
 
@@ -25,7 +28,7 @@ lookup() {
 # Repeats a command until it succeeds, or the deadline has passed.
 await() {
   until "$@"; do
-    [ "$(date +%s)" -lt "$deadline" ] || fail "it is not known to be off yet"
+    [ "$(now)" -lt "$deadline" ] || fail "it is not known to be off yet"
     sleep 1
   done
 }
@@ -35,9 +38,11 @@ await() {
 begin() { ! $restart || trap '' TERM; }
 
 # Call it when the host is known to be off, with a command that switches it on. The old mount is dead
-# whether or not that works.
+# whether or not that works, so the cluster gets its answer at once, and this goes on in the background.
 finish() {
-  ! $restart || (await "$@") 2>/dev/null || echo "${0##*/}: $SCOUTFS_FENCED_REQ_IP is fenced, and stays off" >&2
+  $restart || return 0
+  deadline=$(($(now) + seconds))
+  (await "$@") 2>/dev/null || echo "${0##*/}: $SCOUTFS_FENCED_REQ_IP is fenced, and stays off" >&2 &
 }
 
 restart=false

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { scanRequests } from "../../cli/fenced/scan.ts";
 import { mountTest, processesWith, run, until } from "../helpers/volume.ts";
 import { FenceRunner } from "../../net/fencing/command.ts";
+import { checkFencing } from "../../cli/fenced/check.ts";
 
 const RID = "00c0ffee00c0ffee";
 
@@ -65,20 +66,21 @@ Deno.test("a command that fails, and a mount that runs on, are errors", async ()
     const served = await scanRequests({
       roots: [`${dir}/fs/scoutfs`, `${dir}/nowhere`],
       command: { run: command, args: [] },
-      runner: new FenceRunner(() => {}, "null"),
+      runner: new FenceRunner(() => {}),
       serving: new Set(),
       runsHere: () => alive,
       log: (line) => said.push(line),
     });
     assert.equal(served, 1);
     assert.deepEqual(await answers(fence), ["0", "1"]);
+    assert.match(Deno.readTextFileSync(`${fence}/why`), alive ? /runs on/ : /failed with status 3/);
     assert.match(said[1] ?? "", alive ? /succeeded, but the mount runs on/ : /saw error status 3/);
     await Deno.remove(dir, { recursive: true });
   }
 });
 
 Deno.test("a command that hangs is killed with its children, and one not wanted is not run", async () => {
-  const runner = new FenceRunner(() => {}, "null", { turnMs: 10, limitMs: 500 });
+  const runner = new FenceRunner(() => {}, { turnMs: 10, limitMs: 500 });
   const command = { run: "/bin/sh", args: ["-c", "trap '' TERM; sleep 500 & wait"] };
   const rid = crypto.randomUUID();
   const runs = [true, false].map((wanted) => runner.run(command, rid, "127.0.0.1", () => wanted));
@@ -111,6 +113,20 @@ Deno.test("the daemon serves on beside a command that hangs, and reloads at SIGH
   await run("cp", ["-r", fence, `${fence}2`]);
   await until(() => read(`${fence}/fenced`) + read(`${fence}2/fenced`) === "11", "both answers");
   assert.equal(read(`${dir}/log`).match(/hanging/g)?.length, 1);
+  await Deno.remove(dir, { recursive: true });
+});
+
+Deno.test("a check runs COMMAND.check, and never the command", async () => {
+  const { dir, command } = await request(0);
+  const check = (run = command) => checkFencing({ run, args: ["x"] }, RID, "127.0.0.1");
+  assert.equal(await check(), null);
+  Deno.symlinkSync(command, `${command}.check`);
+  assert.equal(await check(), null);
+  Deno.removeSync(`${command}.check`);
+  Deno.writeTextFileSync(`${command}.check`, "#!/bin/sh\necho no $1; exit 1", { mode: 0o755 });
+  assert.equal(await check(), "no x");
+  assert.match(`${await check(`${dir}/absent`)}`, /is missing/);
+  assert.throws(() => Deno.statSync(`${dir}/asked`), Deno.errors.NotFound);
   await Deno.remove(dir, { recursive: true });
 });
 

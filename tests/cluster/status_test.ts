@@ -37,6 +37,13 @@ async function rehearse(hosts: readonly TestHost[], dir: string): Promise<void> 
     refused(/failed with status 3/, victim.addr, "-c", configure("failing", "exit 3")),
     refused(/reported as fenced, but after 1 s .* has not missed it/, victim.addr, "--wait", "1"),
   ]);
+  const isOff = (...args: string[]) => tester.scoutfs("fenced", "--is-off", victim.addr, ...args);
+  assert.match((await isOff()).err, /run it on a terminal, or add --yes/);
+  // All mounts connect from the first member's address.
+  assert.match(
+    (await isOff("--yes")).err,
+    victim.nr === 0 ? /is this host/ : /is not taken as off, since/,
+  );
   const kill = `[ $SCOUTFS_FENCED_REQ_IP = ${victim.addr} ] && kill -9 ${victim.servers()[0]}`;
   const ran = await tester.scoutfs("fenced", "--test", victim.addr, "-c", configure("kill", kill));
   assert.match(ran.out, /the cluster has recovered without it\nok: fencing works/, ran.err);

@@ -21,7 +21,7 @@ import type { Network } from "../../fs/io/networks.ts";
 import { Gate } from "../../fs/io/gate.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
-import { ClientConnection } from "../../net/client.ts";
+import { ClientConnection, type ClientEnv } from "../../net/client.ts";
 import { type FenceAgent, type FenceRequest } from "../../net/fencing/requests.ts";
 import { ridText } from "../../format/mount_name.ts";
 import {
@@ -41,6 +41,8 @@ import { compatible, ModelMount } from "./model_mount.ts";
 import { SeededRandom, type SimReactor, SimWorld } from "./sim_reactor.ts";
 import { ShuffledQueue } from "./shuffled_queue.ts";
 import { type Reactor, sleep } from "../../fs/io/env.ts";
+import { Pulse, PULSE_MS } from "../../net/health/pulse.ts";
+import { HealthResponder } from "../../net/health/responder.ts";
 
 export const FSID = 0x0123456789abcdefn;
 export const FMT_VERS = 2;
@@ -190,6 +192,8 @@ export interface NodeOptions {
   addr: number;
   knownDead: (rid: bigint) => boolean;
   grace: Grace;
+  /** Mount option `evict_timeout_ms`. Without it the node ignores health, as version 0.3 does. */
+  evictMs: number;
   /** Does not start a client: only quorum and server. */
   noClient: boolean;
   /** Longest pause of the model mount between two locks. */
@@ -257,7 +261,10 @@ class FenceOracle implements FenceAgent {
     cluster.onFenceRequest(request);
     if (cluster.fence === "absent") return;
     reactor.setTimer(10 + cluster.world.random.below(3_000), () => {
-      if (cluster.fence === "refuse") return answer(false);
+      if (cluster.fence === "refuse") {
+        request.why = "the oracle refuses";
+        return answer(false);
+      }
       if (request.state !== "fenced") cluster.switchOff(request.ip);
       cluster.nodes.get(rid)?.crash();
       cluster.fenced.add(rid);
@@ -290,6 +297,8 @@ export class SimNode {
   /** Left cleanly. */
   left = false;
   quorumFailed = false;
+  /** Of the last server that has sent it HEALTH. */
+  watchedTerm = 0;
   /** Why the cluster does not take this mount. */
   rejected: FsError | null = null;
   /** One for each loop. */
@@ -373,6 +382,7 @@ export class SimNode {
       },
       keyring: this.#keyrings[0],
       silentMembers: () => this.quorum!.silentMembers(),
+      evictMs: () => options.evictMs ?? 0,
       fenceAgents: [new FenceOracle(this)],
       allowFrom,
       onReclaimed: (rid) => tellQuorum(() => this.quorum?.fenced(rid)),
@@ -410,6 +420,9 @@ export class SimNode {
       fmtVers: FMT_VERS,
       rid: this.rid,
       slot: slot ?? -1,
+      ...options.evictMs === undefined
+        ? {}
+        : { onHealth: this.#showHealth(keyed(this.quorumReactor)) },
       onRefused: (leader) => tellQuorum(() => this.quorum?.leaderRefuses(leader)),
       onRejected,
       keepaliveMs: 24_000,
@@ -424,6 +437,28 @@ export class SimNode {
       options.pauseMs ?? 100,
     );
     if (options.noClient !== true) this.client.start();
+  }
+
+  /** As cli/mount/health.ts does. `main` stands for the thread that uses no device. */
+  #showHealth(main: Reactor): NonNullable<ClientEnv["onHealth"]> {
+    const responder = new HealthResponder(this.reactor, this.slot ?? -1),
+      pulse = new Pulse(this.rid);
+    const beat = () => {
+      if (pulse.isDue()) void pulse.send(main);
+      if (this.alive) main.setTimer(PULSE_MS, beat);
+    };
+    beat();
+    return (summary, server) => {
+      const term = this.watchedTerm = this.client.serverTerm;
+      if (this.slot !== null) this.serverReactor.setTimer(0, () => this.server.standBy(term));
+      pulse.answered(server, term);
+      return responder.answer(summary);
+    };
+  }
+
+  /** No thread runs for `ms`, as after SIGSTOP. Its host keeps its connections. */
+  stop(ms: number): void {
+    for (const r of [this.reactor, this.serverReactor, this.quorumReactor]) r.pause(ms);
   }
 
   /** Throws as a closed gate does. A mount that counts as fenced must not get past it. */
@@ -501,6 +536,7 @@ export class SimNode {
     this.cluster.farewells.add(this.rid);
     await this.client.farewell();
     await this.quorum?.stop();
+    this.server.retire();
     this.left = true;
     if (this.alive) {
       this.alive = false;

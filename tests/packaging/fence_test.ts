@@ -6,7 +6,13 @@ import { run } from "../helpers/volume.ts";
 
 const ROOT = new URL("../../", import.meta.url).pathname;
 const RID = "00c0ffee00c0ffee";
-const TOOLS = { ipmi: "ipmitool", pdu: "fence_apc", aws: "aws", ssh: "ssh" };
+const TOOLS = {
+  ipmi: "ipmitool",
+  "ipmi.check": "ipmitool",
+  pdu: "fence_apc",
+  aws: "aws",
+  ssh: "ssh",
+};
 const FILES = {
   "bmc": "127.0.0.1 right.invalid\n127.0.0.10 wrong.invalid\n",
   "bmc.password": "se cret\n",
@@ -73,6 +79,36 @@ Deno.test("ipmi: fenced when the right controller reports the power off", async 
   }
   for (const bmc of ["", "127.0.0.1\n", "127.0.0.1 a.invalid\n127.0.0.1 b.invalid\n"]) {
     assert.deepEqual(await fence("ipmi", "", { files: { bmc } }), { code: 1, calls: "" });
+  }
+});
+
+Deno.test("ipmi: options are passed on, and a lost order is repeated", async () => {
+  const bmc = `case $* in *off) [ -e lost ] || { : >lost; exit 1; }; echo off >power;;
+    *) echo Chassis Power is $(cat power);; esac`;
+  for (const user of [[], ["admin"]]) {
+    const options = { args: [...user, "-C", "3"], files: { power: "on\n" }, seconds: 200 };
+    const { code, calls } = await fence("ipmi", bmc, options);
+    assert.equal(code, 0);
+    assert.ok(calls.includes(`-U ${user[0] ?? "fence"} -E -C 3 chassis power off`), calls);
+  }
+});
+
+Deno.test("ipmi: the command has ended before the host is on again", async () => {
+  const bmc =
+    `case $* in *" on") while kill -0 $(cat pid); do sleep .1; done;; *) echo Chassis Power is off;; esac`;
+  assert.equal((await fence("ipmi", bmc, { args: ["--restart"] })).code, 0);
+});
+
+Deno.test("ipmi.check only asks, and wants a running host's power on", async () => {
+  for (
+    const [mock, expected] of [["echo Chassis Power is on", 0], ["echo Chassis Power is off", 1], [
+      "exit 1",
+      1,
+    ]] as const
+  ) {
+    const { code, calls } = await fence("ipmi.check", mock, { args: ["--restart"] });
+    assert.equal(code, expected);
+    assert.match(calls, /^.* chassis power status\n$/);
   }
 });
 

@@ -35,6 +35,8 @@ export interface Site {
   readonly cluster: SimCluster;
   /** Mount option `fence_boot_wait_ms`. */
   readonly bootWaitMs: number;
+  /** Mount option `evict_timeout_ms`. */
+  readonly evictMs: number;
   readonly written: Written[];
   /** Mounts that may be fenced: they are not known to have ended, and their host is in trouble. */
   readonly exposed: Set<bigint>;
@@ -60,6 +62,8 @@ export class Machine implements ProcessTable {
   host: SimHost | null = null;
   /** Calls of its programs that failed. */
   failures = 0;
+  /** When its program began the file that it is at; null between files. */
+  busySince: number | null = null;
   readonly records: HostRecords;
   #boots = 0;
   #pid = 0;
@@ -141,7 +145,12 @@ export class Machine implements ProcessTable {
     if (this.power !== "on" || this.#boots !== boots) return;
     const knownDead = (rid: bigint) => records.provablyDead(rid);
     const grace = graceOf(site.bootWaitMs);
-    const node = cluster.node(this.slot, { addr: this.addr, knownDead, grace });
+    const node = cluster.node(this.slot, {
+      addr: this.addr,
+      knownDead,
+      grace,
+      evictMs: site.evictMs,
+    });
     const host = this.host = new SimHost(cluster, node, (line) => site.note(nr, line), 0);
     records.record(node.rid, ++this.#pid, this.addr);
     this.#own = [];
@@ -151,7 +160,7 @@ export class Machine implements ProcessTable {
     });
     node.onCrash = () => {
       abort();
-      this.host = null;
+      this.host = this.busySince = null;
       // The service manager starts it again.
       void wait(cluster, 1_000 + node.random.below(4_000)).then(() => {
         if (this.power === "on" && this.#boots === boots) void this.#mount();
@@ -169,6 +178,7 @@ export class Machine implements ProcessTable {
     const { kernel, fs, node: { random, reactor, rid } } = host, { site } = this;
     for (let nr = 1; host.ready; nr++) {
       const written = { name: `${rid}.${nr}`, value: 1 + random.below(1 << 30), isKept: false };
+      this.busySince = reactor.now();
       try {
         const made = await kernel.create(ROOT_NODE, written.name);
         const file = await kernel.open(made, true);
@@ -183,6 +193,7 @@ export class Machine implements ProcessTable {
         site.seen.add("refused");
         this.failures++;
       }
+      this.busySince = null;
       await sleep(reactor, random.below(WRITE_PAUSE_MS));
     }
   }

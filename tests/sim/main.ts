@@ -32,7 +32,10 @@ const program = new Command("simulate")
   .option("--from <seed>", "the first", number, 1)
   .option("--minutes <m>", "virtual time of each", number, 10)
   .option("--nodes <a-b>", "least and most nodes", "3-5")
-  .option("--outages", "shutdowns, power cuts, killed mounts and clones")
+  .option(
+    "--outages",
+    "shutdowns, power cuts, killed and stopped mounts, clones and failing fences",
+  )
   .option("--jobs <j>", "processes at a time", number, 1)
   .addOption(new Option("--step <n>").argParser(number).default(1).hideHelp())
   .parse();

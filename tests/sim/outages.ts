@@ -1,8 +1,8 @@
 /**
  * A simulated cluster whose machines (machine.ts) are shut down, rebooted, lose their power, have their
- * mounts killed and are cloned, in rounds. Nobody helps it. A run fails when a mount writes after it
- * counted as fenced, a file is lost that was closed before an orderly shutdown or synced, a healthy
- * host is fenced, or the cluster does not come back.
+ * mounts killed or stopped, wait for devices, cannot be fenced and are cloned, in rounds. A run fails when
+ * a mount writes after it counted as fenced, a file is lost that was closed before an orderly shutdown or
+ * synced, a healthy host is fenced, `status` hides whom the others wait for, or the cluster does not come back.
  */
 
 import assert from "node:assert/strict";
@@ -14,9 +14,11 @@ import { HostRecords } from "../../fs/sys/host_record.ts";
 import { exists } from "../../fs/sys/paths.ts";
 import type { FenceRequest } from "../../net/fencing/requests.ts";
 import { checkVolume } from "../helpers/check_volume.ts";
-import { FSID, SimCluster, slotAddr } from "../helpers/sim_cluster.ts";
+import { FSID, SimCluster, type SimNode, slotAddr } from "../helpers/sim_cluster.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { Machine, type Site, vouch, wait, type Written } from "./machine.ts";
+import { ipv4Text } from "../../format/block.ts";
+import { statusOn } from "../helpers/sim_status.ts";
 
 export const EVENTS = [
   "poweroff",
@@ -27,6 +29,9 @@ export const EVENTS = [
   "kill",
   "clone",
   "mixed",
+  "stop",
+  "device wait",
+  "failing fence",
 ] as const;
 
 const ROUNDS = 2;
@@ -35,10 +40,16 @@ const FENCE_MS = 3_100;
 const RETURN_MS = 900_000;
 /** A server looks for proofs once a second. */
 const NOTICE_MS = 1_500;
+/** A round of the server can have begun just before a mount stops. */
+const LATE_MS = 100;
+const STALL_MS = 160_000;
+/** After so long a wait, `status` must name its cause. */
+const NAMED_MS = 60_000;
 
 class Outages implements Site {
   readonly cluster: SimCluster;
   readonly bootWaitMs: number;
+  readonly evictMs: number;
   readonly written: Written[] = [];
   readonly exposed = new Set<bigint>();
   readonly seen = new Set<string>();
@@ -50,6 +61,7 @@ class Outages implements Site {
   constructor(seed: number, private readonly dir: string) {
     const random = this.#random = new SeededRandom(seed * 7919 + 17);
     this.bootWaitMs = random.oneIn(4) ? 90_000 : DEFAULT_MOUNT_OPTIONS.fenceBootWaitMs;
+    this.evictMs = [0, 30_000, 90_000, 90_000][random.below(4)];
     const members = [2, 3, 3, 3, 3, 3, 3, 5][random.below(8)], nodes = members + random.below(2);
     this.cluster = new SimCluster(seed, { slots: members, metaBytes: 2 ** 30, dataBytes: 2 ** 35 });
     this.cluster.onFenceRequest = (request) => this.#judge(request);
@@ -169,6 +181,16 @@ class Outages implements Site {
         return void await each(this.#some(), (m) => this.#wait(2_000).then(() => m.kill()));
       case "clone":
         return await this.#clone(this.#some()[0]);
+      case "stop":
+        return await this.#stop(this.#some()[0]);
+      case "device wait": {
+        // The thread of its filesystem is held in a call. Its mount is not exposed to fencing.
+        const { node } = this.#some()[0].host!, ms = random.below(STALL_MS);
+        node.reactor.pause(ms);
+        return await this.#watchStatus(node, ms);
+      }
+      case "failing fence":
+        return await this.#failToFence(this.#some()[0]);
       case "mixed":
         return void await each(this.#some(), async (machine) => {
           await this.#wait(20_000);
@@ -177,6 +199,75 @@ class Outages implements Site {
           else await machine.powerOff(services());
           await this.#bootAfter(machine, 60_000);
         });
+    }
+  }
+
+  /** A leader that stops is replaced and fenced. Any other mount may be fenced only after `evictMs`. */
+  async #stop(machine: Machine): Promise<void> {
+    const { cluster, evictMs } = this, { node } = machine.host!, ms = this.#random.below(STALL_MS);
+    const leads = cluster.leader === node, canFence = !this.#random.oneIn(3);
+    this.note(machine.nr, `stops for ${ms} ms`);
+    node.stop(ms);
+    if (leads) this.exposed.add(node.rid);
+    else if (evictMs > 0 && ms >= evictMs - LATE_MS) {
+      void wait(cluster, evictMs - LATE_MS).then(() => this.exposed.add(node.rid));
+    }
+    if (!canFence) cluster.fence = "refuse";
+    await this.#watchStatus(node, ms);
+    if (!leads && !node.alive) this.seen.add("evicted");
+    if (canFence && evictMs > 0 && ms > evictMs + 10_000 && node.alive) {
+      assert.deepEqual(this.#longWaiters(node), [], "a mount without life is not evicted");
+    }
+    cluster.fence = "kill";
+    await wait(cluster, FENCE_MS);
+  }
+
+  /** It ends when fencing is repaired, the administrator confirms that the host is off, or the host boots. */
+  async #failToFence(machine: Machine): Promise<void> {
+    const { cluster } = this, { node } = machine.host!, random = this.#random;
+    const isReclaimed = () => cluster.reclaimed.has(node.rid);
+    cluster.fence = random.oneIn(2) ? "refuse" : "absent";
+    machine.cutPower();
+    await this.#watchStatus(node, 30_000 + random.below(90_000));
+    assert.ok(!isReclaimed(), "a mount is reclaimed although fencing fails");
+    const end = ["repaired", "confirmed", "booted"][random.below(3)];
+    this.seen.add(`failing fence ${end}`);
+    if (end === "repaired") cluster.fence = "kill";
+    else if (end === "confirmed") await vouch(cluster, [node.rid]);
+    else machine.boot();
+    while (!isReclaimed()) await wait(cluster, 1_000);
+    cluster.fence = "kill";
+    machine.boot();
+  }
+
+  /** The other machines whose programs have waited for NAMED_MS. */
+  #longWaiters(culprit: SimNode): number[] {
+    const { now } = this.cluster.world;
+    return this.#machines.filter(({ addr, busySince }) =>
+      addr !== culprit.addr && now - (busySince ?? now) >= NAMED_MS
+    )
+      .map(({ nr }) => nr);
+  }
+
+  /** Runs `status` on the other machines for `ms`, or until `culprit` is fenced. */
+  async #watchStatus(culprit: SimNode, ms: number): Promise<void> {
+    const { cluster } = this, end = cluster.world.now + ms, address = ipv4Text(culprit.addr);
+    const others = this.#machines.filter(({ addr }) => addr !== culprit.addr);
+    const failure = `fence request for ${ridText(culprit.rid)}: error`, logged = cluster.log.length;
+    const lasts = () => cluster.world.now < end && !cluster.fenced.has(culprit.rid);
+    while (lasts()) {
+      const hasFailed = cluster.log.slice(logged).some((line) => line.endsWith(failure));
+      if (hasFailed || this.#longWaiters(culprit).length > 0) {
+        const { health, problems } = await statusOn(
+          others[this.#random.below(others.length)].host!.node,
+        );
+        if (!lasts()) return;
+        const expected = hasFailed ? `${address} could not be fenced (` : ` at ${address}`;
+        assert.ok(problems.some((p) => p.includes(expected)), `status only says: ${problems}`);
+        if (hasFailed) assert.equal(health, "critical");
+        this.seen.add(hasFailed ? "failure shown" : "culprit named");
+      }
+      await wait(cluster, Math.min(end - cluster.world.now, this.#random.below(10_000)));
     }
   }
 
@@ -233,6 +324,12 @@ class Outages implements Site {
     return this.cluster.world.until(RETURN_MS, isWell, "all machines are mounted");
   }
 
+  async #untilOk(): Promise<void> {
+    while ((await statusOn(this.#some()[0].host!.node)).health !== "ok") {
+      await wait(this.cluster, 1_000);
+    }
+  }
+
   async #verify(): Promise<void> {
     const { kernel } = this.#some()[0].host!;
     for (const { name, value } of this.written.filter((file) => file.isKept)) {
@@ -261,6 +358,7 @@ class Outages implements Site {
       // A fence command that began while a host was off may still be at work.
       await world.run(FENCE_MS);
       await this.#untilWell();
+      await this.#during("status is ok", this.#untilOk());
       await this.#during("reading the files", this.#verify());
     }
     await this.#during("the end", Promise.all(this.#machines.map((m) => this.#powerOff(m, 0))));

@@ -183,7 +183,7 @@ class Run {
     const { cluster, plan, history } = this;
     const id = ++this.#lives;
     this.note(seat.nr, `mounts as ${id}, Linux ${plan.kernels[seat.nr] ?? "of today"}`);
-    const node = cluster.node(seat.slot, { addr: seat.addr });
+    const node = cluster.node(seat.slot, { addr: seat.addr, evictMs: 300_000 });
     const host = new SimHost(
       cluster,
       node,

@@ -159,6 +159,40 @@ Deno.test("the directory: files, modes, any write counts, requests vanish when w
   }
 });
 
+Deno.test("a directory that cannot be written keeps no other agent from fencing", () => {
+  const root = Deno.makeTempDirSync(),
+    timers = new SimWorld(2).process(1),
+    agent = new ManualAgent();
+  const dir = new FenceDirectory(timers, root, FSID, RID);
+  Deno.removeSync(root, { recursive: true });
+  Deno.writeTextFileSync(root, "");
+  const requests = new FenceRequests({
+    timers,
+    agents: [dir, agent],
+    knownDead: () => false,
+    log: () => {},
+  });
+  requests.start(DEAD, IP, "client_recovery");
+  assert.equal(requests.stateOf(DEAD), "pending");
+  agent.asked.get(DEAD)!(true);
+  assert.equal(requests.stateOf(DEAD), "fenced");
+  requests.clear();
+  Deno.removeSync(root);
+});
+
+Deno.test("the hook gives the last words of a command that fails", async () => {
+  const hook = new FenceHook(
+    "sh",
+    ["-c", "seq 9; printf 'no session' >&2; exit 3"],
+    () => {},
+    undefined,
+    1,
+  );
+  const request = { rid: DEAD, ip: IP, state: "pending" } as FenceRequest;
+  assert.equal(await new Promise((resolve) => hook.publish(request, resolve)), false);
+  assert.equal(request.why, "sh failed with status 3: 9 / no session");
+});
+
 Deno.test("the hook: environment in, exit status out", async () => {
   const root = Deno.makeTempDirSync({ prefix: "scoutfs-hook-" });
   try {

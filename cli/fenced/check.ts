@@ -1,0 +1,80 @@
+/**
+ * `scoutfs fenced --check`: asks, without fencing anybody, whether this member could fence each other
+ * host. A timer runs it daily, and `status` shows what has failed.
+ *
+ * Invariant: the fence command itself is never run, with whatever argument: one that does not know the
+ * argument would fence. The question is a program of its own beside it, `COMMAND.check`.
+ */
+
+import { accessSync, constants } from "node:fs";
+import { EIO } from "../../format/errno.ts";
+import { printable } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { exists, realPath } from "../../fs/sys/paths.ts";
+import { failureText, type FenceCommand, FenceRunner } from "../../net/fencing/command.ts";
+import { type FailedCheck, recordFenceChecks } from "../mount/fence_checks.ts";
+import { type Found, gather, localMounts, mountsOfHost } from "../status/gather.ts";
+import { statusOf } from "../status/verdict.ts";
+import { printLine } from "../terminal/output.ts";
+
+/** Returns why `command` would not fence that running host; null if no reason is found. */
+export async function checkFencing(
+  { run, args }: FenceCommand,
+  rid: string,
+  ip: string,
+): Promise<string | null> {
+  try {
+    if (run.includes("/")) accessSync(run, constants.X_OK);
+  } catch {
+    return `${run} is missing or not executable`;
+  }
+  const check = checkOf(run);
+  if (check === undefined) return null;
+  let words = "";
+  const status = await new FenceRunner(() => {})
+    .run({ run: check, args }, rid, ip, () => true, { onWords: (latest) => words = latest });
+  return status === 0 ? null : words || failureText(check, status, "");
+}
+
+/** A link that leads back to the fence command is no check. */
+export const checkOf = (run: string): string | undefined =>
+  [`${run}.check`, `${realPath(run)}.check`].find((path) =>
+    exists(path) && realPath(path) !== realPath(run)
+  );
+
+export async function checkAll(
+  mountpoint: string | undefined,
+  daemonCommand: () => Promise<FenceCommand | null>,
+): Promise<void> {
+  const mounts = mountpoint === undefined ? mountsOfHost() : localMounts(mountpoint);
+  if (mounts.length === 0) printLine("nothing is checked: no volume is mounted on this host");
+  let failures = 0;
+  for (const mount of mounts) {
+    const failed = await checkVolume(mount, mount.fencing?.command ?? await daemonCommand());
+    recordFenceChecks(mount.fsid, failed);
+    failures += failed.length;
+  }
+  if (failures > 0) throw new FsError(EIO, `hosts that could not be fenced from here: ${failures}`);
+}
+
+async function checkVolume(mount: Found, command: FenceCommand | null): Promise<FailedCheck[]> {
+  const say = (line: string) => printLine(printable(`${mount.mountpoint}: ${line}`));
+  const { members, clients } = statusOf(await gather(mount, () => {})), failed: FailedCheck[] = [];
+  const others = [...members, ...clients].filter(({ rid, state }) =>
+    rid !== mount.rid && state === "mounted"
+  );
+  if (command === null || others.length === 0 || !members.some(({ rid }) => rid === mount.rid)) {
+    say("nothing is checked: that takes a member with a fence command, and another mounted host");
+    return failed;
+  }
+  const passed = checkOf(command.run) === undefined
+    ? `is not checked: there is no ${command.run}.check`
+    : "passes the check";
+  for (const node of others) {
+    const [address] = node.address.split(":"),
+      why = await checkFencing(command, node.rid!, address);
+    say(`fencing ${address} ${why === null ? passed : `would fail: ${why}`}`);
+    if (why !== null) failed.push({ address, why });
+  }
+  return failed;
+}

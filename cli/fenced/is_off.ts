@@ -1,0 +1,105 @@
+/**
+ * `scoutfs fenced --is-off HOST`: the administrator's word that a host is off, where fencing cannot show
+ * it. The host's mounts are listed as ended (net/ended_mounts.ts), where every later server finds them.
+ *
+ * Invariants: only mounts that existed before the question are listed, so a host that boots meanwhile
+ * keeps its new one. Signs of life are looked for after the answer, and no option overrides them.
+ */
+
+import { ipv4Text } from "../../format/block.ts";
+import { QUORUM_EVENT_BEGIN } from "../../format/constants.ts";
+import { EBUSY, EINVAL, ENOENT, ETIMEDOUT } from "../../format/errno.ts";
+import { ridText } from "../../format/mount_name.ts";
+import { printable } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { openDevice } from "../../fs/sys/device.ts";
+import { pause } from "../../fs/sys/pause.ts";
+import type { Census } from "../../net/census.ts";
+import { recordEnded } from "../../net/ended_mounts.ts";
+import { mayRun, previousLeaders } from "../../net/quorum/blocks.ts";
+import { censusOf, type Found, gather, localMounts } from "../status/gather.ts";
+import { UsageError } from "../terminal/command.ts";
+import { printLine } from "../terminal/output.ts";
+import { addressOf } from "./rehearse.ts";
+import { signOfLife, type Suspect } from "./signs_of_life.ts";
+
+/** A leader reads the list every second, but an election may come first. */
+const RECLAIM_SECS = 30;
+/** Leaders change while fencing fails, so one question can fall between two of them. */
+const LEADER_TRIES = 3;
+
+export async function confirmOff(
+  host: string,
+  mountpoint: string | undefined,
+  isSure: boolean,
+): Promise<void> {
+  if (!isSure && !(Deno.stdin.isTerminal() && Deno.stdout.isTerminal())) {
+    throw new UsageError("--is-off asks before it acts: run it on a terminal, or add --yes");
+  }
+  const ip = await addressOf(host), [mount, another] = localMounts(mountpoint);
+  if (another !== undefined) throw new UsageError("this host has several mounts: name one");
+  const suspect = suspectAt(ip, censusOf(mount, () => {})), rids = suspect.rids.map(ridText);
+  if (rids.includes(mount.rid)) throw new FsError(EINVAL, `${ip}: is this host`);
+  printLine(`${ip} has mount ${rids.join(" and ")} of ${printable(mount.mountpoint)}`);
+  const question =
+    `If it runs, or is only suspended, this destroys the volume. Have you seen that ${ip} is off?`;
+  if (!isSure && !confirm(question)) throw new FsError(EINVAL, "nothing was confirmed");
+  await refuseIfCutOff(mount);
+  const sign = await signOfLife(mount, suspect);
+  if (sign !== null) {
+    throw new FsError(
+      EBUSY,
+      `${ip}: is not taken as off, since ${sign}; if it has just lost its power, try again in a minute`,
+    );
+  }
+  const device = openDevice(mount.meta, { write: true });
+  await recordEnded(device, BigInt(`0x${mount.fsid}`), suspect.rids, pause).finally(() =>
+    device.close()
+  );
+  printLine(`${ip} shows no sign of life, and is recorded as off`);
+  await untilReclaimed(mount, suspect);
+  printLine("ok: the leader has taken back what it held");
+}
+
+/** All mounts of that host for which a server would wait. */
+function suspectAt(ip: string, { mounts, slots }: Census): Suspect {
+  const addrOf = (nr: number) => slots.find(({ slot }) => slot === nr)!.addr.addr;
+  const known = [
+    ...mounts,
+    ...slots.filter(mayRun).map(({ slot, events }) => ({
+      rid: events[QUORUM_EVENT_BEGIN].rid,
+      addr: addrOf(slot),
+    })),
+    ...previousLeaders(slots, Infinity, 0n).map(({ slot, rid }) => ({ rid, addr: addrOf(slot) })),
+  ];
+  const rids = new Set(known.filter(({ addr }) => ipv4Text(addr) === ip).map(({ rid }) => rid));
+  if (rids.size === 0) {
+    throw new FsError(ENOENT, `${ip}: has not mounted this volume; see scoutfs status`);
+  }
+  const addrs = new Set(known.filter(({ rid }) => rids.has(rid)).map(({ addr }) => addr));
+  return { rids: [...rids], addrs: [...addrs] };
+}
+
+/** To a host whose own network is down, all others look dead. */
+async function refuseIfCutOff(mount: Found): Promise<void> {
+  for (let tries = 0; tries < LEADER_TRIES; tries++) {
+    if ((await gather(mount, () => {})).report !== null) return;
+    await pause(1000);
+  }
+  throw new FsError(
+    EBUSY,
+    "nothing was confirmed: no leader answers, so this host may be the one that is cut off; " +
+      "a majority of the members must run",
+  );
+}
+
+async function untilReclaimed(mount: Found, { rids }: Suspect): Promise<void> {
+  for (let secs = 0; secs < RECLAIM_SECS; secs++) {
+    if (!censusOf(mount, () => {}).mounts.some(({ rid }) => rids.includes(rid))) return;
+    await pause(1000);
+  }
+  throw new FsError(
+    ETIMEDOUT,
+    "the leader has not acted on it yet: it waits for another host, or is of version 0.2 or older; see scoutfs status",
+  );
+}

@@ -1,0 +1,18 @@
+/** What `scoutfs fenced --check` has last found on this host, for `status` and the metrics. */
+
+import { runtimeDir } from "../../fs/sys/host_dirs.ts";
+import { readJsonFiles, writeJsonFile } from "../../fs/sys/json_files.ts";
+
+export interface FailedCheck {
+  /** Of the host that could not be fenced. */
+  readonly address: string;
+  readonly why: string;
+}
+
+const dirOf = (fsid: string): string => `${runtimeDir()}/fence-checks/${fsid}`;
+
+export const recordFenceChecks = (fsid: string, failed: readonly FailedCheck[]): void =>
+  writeJsonFile(dirOf(fsid), "failed", failed);
+
+export const failedFenceChecks = (fsid: string): FailedCheck[] =>
+  readJsonFiles<FailedCheck[]>(dirOf(fsid)).flat();

@@ -1,0 +1,42 @@
+/** The leader's concerns about its mounts (net/health/summary.ts), as `scoutfs status` shows them. */
+
+import { ipv4Text } from "../../format/block.ts";
+import type { Concern } from "../../net/health/summary.ts";
+
+/** As in the alert ScoutfsNodeBlocks. */
+const CRITICAL_SECS = 60;
+
+export interface ShownConcern extends Pick<Concern, "kind" | "rid" | "seconds"> {
+  readonly address: string;
+  /** The first few of the `other_count` nodes that wait for it, or cannot reach it. */
+  readonly others: readonly string[];
+  readonly other_count: number;
+}
+
+export const shownConcern = ({ addr, others, otherCount, ...rest }: Concern): ShownConcern => ({
+  ...rest,
+  address: ipv4Text(addr),
+  others: others.map(ipv4Text),
+  other_count: otherCount,
+});
+
+/** For the host whose mount is `ownRid`. */
+export const isCritical = ({ kind, rid, seconds }: ShownConcern, ownRid: string): boolean =>
+  kind === "silent" || kind === "stalled" ? rid === ownRid : seconds >= CRITICAL_SECS;
+
+export function concernText({ kind, address, seconds, others, other_count }: ShownConcern): string {
+  const node = `the node at ${address}`, more = other_count - others.length;
+  const who = others.join(", ") + (more > 0 ? ` and ${more} more` : "");
+  switch (kind) {
+    case "holds lock":
+      return `${node} has not given back a lock for ${seconds} s, which keeps ${who} waiting`;
+    case "owes answer":
+      return `${node} has kept deletions or file locks of other nodes waiting for ${seconds} s`;
+    case "silent":
+      return `${node} has shown no life for ${seconds} s`;
+    case "stalled":
+      return `${node} runs, but its filesystem has not answered for ${seconds} s: check its devices`;
+    case "unreachable":
+      return `${who} cannot connect to the member at ${address}, and would be fenced if it led: open its TCP port`;
+  }
+}

@@ -1,0 +1,198 @@
+/**
+ * A server's watch over its clients (cluster §32.10): who does not answer, who keeps others waiting,
+ * and which member could not be reached if it led. It asks for the eviction of a client that others
+ * wait for and that shows no life at all.
+ *
+ * Invariants:
+ * - Time is counted in rounds that this server has run, so its own pauses count against nobody.
+ * - A client is evicted only if it has answered HEALTH before, and so knows where to send pulses.
+ * - An eviction is an ordinary fence request. Nothing is taken from the client before it is fenced.
+ */
+
+import { ridText } from "../../format/mount_name.ts";
+import { CMD_FILE_LOCK, CMD_HEALTH, CMD_LOCK, CMD_OPEN_INO_MAP } from "../../format/wire.ts";
+import {
+  type Concern,
+  CONCERN_KINDS,
+  encodeSummary,
+  type HealthSummary,
+  MAX_CONCERNS,
+  MAX_OTHERS,
+  ROUND_MS,
+  wordReader,
+} from "../health/summary.ts";
+import type { Slots } from "../quorum/blocks.ts";
+import type { ServerClient } from "./connected_client.ts";
+import type { LockHolder } from "./lock_server.ts";
+import { decodeRecords, isQuestion } from "../../format/file_lock_wire.ts";
+
+/** A shorter silence or wait is no concern. */
+const CONCERN_MS = 15_000;
+/** Several pulses fit into this time. */
+const LEAST_EVICTION_MS = 30_000;
+
+export interface WatchEnv {
+  /** Of the mount that runs this server, which shows its life by that. */
+  readonly rid: bigint;
+  readonly slots: Slots;
+  /** Who waits for the lock that this invalidation is about. */
+  readonly waitersOf: (invalidation: Uint8Array) => LockHolder[];
+  readonly unfenced: () => number;
+  /** Mount option `evict_timeout_ms`; 0: never. */
+  readonly evictMs: () => number;
+  readonly evict: (client: ServerClient, silentMs: number) => void;
+}
+
+/** Times are those of `HealthWatch.#now`. */
+interface Watched {
+  readonly client: ServerClient;
+  readonly knowsHealth: boolean;
+  isAsked: boolean;
+  answeredAt: number;
+  aliveAt: number;
+  /** Its last answer. `slot` is negative for a mere client, and `unreachable` has a bit for each slot. */
+  answer: { readonly slot: number; readonly unreachable: number } | null;
+  /** Since when each request to it has been open, by message id. */
+  openSince: Map<number, number>;
+}
+
+export class HealthWatch {
+  readonly #all = new Map<LockHolder, Watched>();
+  #now = 0;
+
+  constructor(private readonly env: WatchEnv) {}
+
+  /** The client has a new connection. */
+  add(client: ServerClient, knowsHealth: boolean): void {
+    const watched: Watched = {
+      client,
+      knowsHealth,
+      isAsked: false,
+      answeredAt: this.#now,
+      aliveAt: this.#now,
+      answer: null,
+      openSince: new Map(),
+    };
+    this.#all.set(client, watched);
+    this.#ask(watched, encodeSummary(this.summary()));
+  }
+
+  /** Its connection is destroyed. */
+  remove(client: ServerClient): void {
+    this.#all.delete(client);
+  }
+
+  pulsed(client: ServerClient): void {
+    const watched = this.#all.get(client);
+    if (watched !== undefined) watched.aliveAt = this.#now;
+  }
+
+  /** To be called every ROUND_MS. */
+  round(): void {
+    this.#now += ROUND_MS;
+    for (const watched of this.#all.values()) {
+      const open = watched.client.connection!.openRequests();
+      watched.openSince = new Map(
+        open.map(({ id }) => [id, watched.openSince.get(id) ?? this.#now]),
+      );
+      if (this.#mustGo(watched)) this.env.evict(watched.client, this.#now - watched.aliveAt);
+    }
+    const payload = encodeSummary(this.summary());
+    for (const watched of this.#all.values()) this.#ask(watched, payload);
+  }
+
+  summary(): HealthSummary {
+    const present = [...this.#all.values()].filter(({ client }) => !client.saidFarewell);
+    const connected = present.filter(({ client }) => client.socket !== null);
+    const answering = connected.filter((w) => w.answer !== null && this.#silenceOf(w) === null);
+    const members = answering.filter((w) => w.client.rid !== this.env.rid && this.#portOf(w));
+    const standbys = new Map(members.map((w) => [w.answer!.slot, w]));
+    const concerns = [
+      ...present.map((w) => this.#waitFor(w)),
+      ...connected.map((w) => this.#silenceOf(w)),
+      ...standbys.entries().map(([slot, w]) => {
+        const cutOff = answering.filter(({ answer }) => (answer!.unreachable & 1 << slot) !== 0);
+        return cutOff.length === 0 ? null : this.#concern("unreachable", w, this.#now, cutOff);
+      }),
+    ].filter((concern) => concern !== null);
+    return {
+      unwatched: present.filter((w) => !w.knowsHealth).length,
+      unfenced: this.env.unfenced(),
+      standbys: [...standbys].map(([slot, w]) => ({ slot, ...this.#portOf(w)! })),
+      // The oldest concerns are kept, since the younger ones often follow from them.
+      concerns: concerns.sort((a, b) => b.seconds - a.seconds).slice(0, MAX_CONCERNS)
+        .sort((a, b) => CONCERN_KINDS.indexOf(a.kind) - CONCERN_KINDS.indexOf(b.kind)),
+    };
+  }
+
+  #ask(watched: Watched, payload: Uint8Array): void {
+    if (!watched.knowsHealth || watched.isAsked || watched.client.saidFarewell) return;
+    watched.isAsked = true;
+    watched.client.connection!.request(CMD_HEALTH, payload, (_errno, response) => {
+      watched.isAsked = false;
+      watched.answeredAt = watched.aliveAt = this.#now;
+      const next = wordReader(response);
+      watched.answer = { slot: next() - 1, unreachable: next() };
+    });
+  }
+
+  #mustGo(watched: Watched): boolean {
+    const { client, answer, aliveAt } = watched, limit = this.env.evictMs();
+    if (limit === 0 || answer === null || client.rid === this.env.rid) return false;
+    if (client.saidFarewell || this.#now - aliveAt <= Math.max(limit, LEAST_EVICTION_MS)) {
+      return false;
+    }
+    return this.#waitFor(watched) !== null;
+  }
+
+  #silenceOf(watched: Watched): Concern | null {
+    const { knowsHealth, answeredAt, aliveAt } = watched;
+    if (!knowsHealth || this.#now - answeredAt <= CONCERN_MS) return null;
+    return this.#now - aliveAt > CONCERN_MS
+      ? this.#concern("silent", watched, aliveAt)
+      : this.#concern("stalled", watched, answeredAt);
+  }
+
+  /** What other mounts have long been waiting for from this one. It needs no message of ours. */
+  #waitFor(watched: Watched): Concern | null {
+    const waiters = new Set<Watched>();
+    let lockSince: number | undefined, questionSince: number | undefined;
+    for (const { id, cmd, payload } of watched.client.connection!.openRequests()) {
+      const since = watched.openSince.get(id) ?? this.#now;
+      if (this.#now - since < CONCERN_MS) break;
+      if (
+        cmd === CMD_OPEN_INO_MAP ||
+        (cmd === CMD_FILE_LOCK && isQuestion(decodeRecords(payload)[0].op))
+      ) questionSince ??= since;
+      for (const holder of cmd === CMD_LOCK ? this.env.waitersOf(payload) : []) {
+        const waiter = this.#all.get(holder);
+        if (waiter === undefined || waiter === watched) continue;
+        waiters.add(waiter);
+        lockSince ??= since;
+      }
+    }
+    if (lockSince !== undefined) {
+      return this.#concern("holds lock", watched, lockSince, [...waiters]);
+    }
+    return questionSince === undefined
+      ? null
+      : this.#concern("owes answer", watched, questionSince);
+  }
+
+  #concern(kind: Concern["kind"], of: Watched, since: number, others: Watched[] = []): Concern {
+    const addrOf = (watched: Watched) => (this.#portOf(watched) ?? watched.client.peer).addr;
+    return {
+      kind,
+      rid: ridText(of.client.rid),
+      addr: addrOf(of),
+      seconds: Math.floor((this.#now - since) / 1000),
+      others: others.map(addrOf).sort((a, b) => a - b).slice(0, MAX_OTHERS),
+      otherCount: others.length,
+    };
+  }
+
+  /** Where a member would listen as the leader. */
+  #portOf({ answer }: Watched): Slots[number] {
+    return this.env.slots[answer?.slot ?? -1] ?? null;
+  }
+}
