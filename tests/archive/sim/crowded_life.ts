@@ -2,10 +2,11 @@
  * One seeded life of a volume whose writers outrun the targets. On two nodes they write several times
  * what the data device holds, through the mounts' real throttle, while others read released files.
  * Meanwhile agents are killed or frozen, nodes and the whole cluster crash, the target goes away, and
- * files that cannot be released fill the device.
+ * files that cannot be released fill the device. Beside every long wait somebody saves small notes.
  *
  * Demanded: every wait ends; readers get no error; every file reads right in the end; and each ENOSPC
  * has one of three causes, which are counted: no agent, a target that stays away, or nothing to free.
+ * In the end no work is left (amnesia.ts).
  */
 
 import assert from "node:assert/strict";
@@ -22,6 +23,7 @@ import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
 import { GRACE_MS } from "../../../archive/transfer/space/release.ts";
 import { RELEASABLE } from "../../../archive/stored/state/queues.ts";
+import { requireNothingToDo } from "./amnesia.ts";
 
 const DEVICE = 1 << 20, TIMES = 5, WRITE = 2 * BLOCK;
 const RESERVE = 0.05 * DEVICE;
@@ -39,6 +41,7 @@ const NOTICED_MS = 60_000;
 
 export const newCrowdedTally = () => ({
   waits: 0,
+  notes: 0,
   reads: 0,
   agentsKilled: 0,
   agentsFrozen: 0,
@@ -100,7 +103,7 @@ export class CrowdedLife extends Rig {
     }
     await this.sleep(2000);
     const writers = [0, 1, 1].map((nr, pid) => this.#write(this.#nodes[nr], pid));
-    const all = [...writers, this.#read(), this.#disturb(), this.#watch()];
+    const all = [...writers, this.#trickle(), this.#read(), this.#disturb(), this.#watch()];
     try {
       await Promise.all(all);
     } finally {
@@ -111,6 +114,9 @@ export class CrowdedLife extends Rig {
     }
     assert.deepEqual(this.#nodes.flatMap(({ mount }) => mount.failed), [], "readers got errors");
     this.disk.capacity = 2 ** 40;
+    this.now += this.policy.settleMs;
+    await this.once();
+    await requireNothingToDo(this);
     assert.doesNotMatch(await this.stage(), /failed|later/);
     for (const [path, node] of this.disk.tree()) {
       if (!isFile(node)) continue;
@@ -153,6 +159,30 @@ export class CrowdedLife extends Rig {
       // As a user would, or the device would stay full.
       if (isHuge) this.#remove(ino, path);
       if (errno !== 0) await this.sleep(2000);
+    }
+  }
+
+  /** Each note is saved by a program of its own. It goes on after the end, for as long as others wait. */
+  async #trickle(): Promise<void> {
+    const node = this.#pick(this.#nodes);
+    for (let pid = 100; !this.#isOver || this.#waits.size > 0; pid++) {
+      await this.sleep(300 + this.random.below(1000));
+      if (this.#written === Infinity) return;
+      if (!this.#waits.values().some((since) => this.now - since > 1000)) continue;
+      const path = `d/${this.#count++}`,
+        ino = this.disk.put(path, new Uint8Array(0)),
+        { writing } = node;
+      writing.open.add(ino);
+      this.#waits.set(ino, this.now);
+      const errno = await writing.append(ino, this.#contents(path, 0, BLOCK), { uid: 9, pid }).then(
+        () => 0,
+        errnoOf,
+      );
+      this.#waits.delete(ino);
+      writing.open.delete(ino);
+      assert.ok([0, ENOSPC, ENOLINK, ENOENT].includes(errno), `${path}: error ${errno}`);
+      if (errno === ENOSPC) this.#explain(path);
+      if (errno === 0) this.tally.notes++;
     }
   }
 

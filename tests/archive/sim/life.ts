@@ -2,17 +2,23 @@
  * One seeded life of a volume and its archive. Before any step of an agent or a command, users may
  * change files (also in the middle of their copy) or read parts of them, a target may begin to fail or lie, a copy may rot (also in the
  * very chunk that is waited for), and the process or the mount may crash.
+ * Rules and pins change, and are changed back before a keeper has applied them.
  * Storms alternate with calms, in which one `run --once` must catch up with everything.
  *
  * Demanded: no wrong byte is ever readable; no waiter gets an error, unless its pack was misread; in the end every file reads right;
  * each stage request that was acknowledged is over after the next calm;
  * each point of a calm restores exactly its tree, and each other point only contents that were written,
  * unless the restore warns of a copy made during changes;
- * after each storm and calm the index equals a replay of the points.
+ * after each storm and calm the index equals a replay of the points; after the last, no work is left (amnesia.ts).
  */
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { point } from "../../../archive/agent/upkeep_jobs.ts";
+import { pin, unpin } from "../../../archive/service/requests/pins.ts";
+import { agentOf } from "../../../archive/transfer/agent.ts";
+import { copyPass } from "../../../archive/transfer/copy/copy_pass.ts";
+import { releasePass } from "../../../archive/transfer/space/release.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runAgent, runOnce } from "../../../archive/agent/agent.ts";
 import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
@@ -30,6 +36,7 @@ import { upgrade } from "../../../archive/stored/state/upgrade.ts";
 import { BLOCK, type ModelDisk, type Node, OFFLINE, type Reader } from "../model/disk.ts";
 import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";
+import { requireNothingToDo } from "./amnesia.ts";
 import { IndexCheck } from "./index_check.ts";
 import { Users } from "./users.ts";
 
@@ -52,6 +59,7 @@ const COMMANDS: ((archive: Archive) => Promise<unknown>)[] = [
 export const newTally = () => ({
   steps: 0,
   crashes: 0,
+  undoneChanges: 0,
   released: 0,
   staged: 0,
   /** Files of requests that were acknowledged, and that have come. */
@@ -157,15 +165,45 @@ export class Life {
       for (let i = 0; i < PROCESSES; i++) {
         const programs: typeof COMMANDS = [users.pick([runAgent, runOnce]), users.pick(COMMANDS)];
         if (site.random.oneIn(3)) programs.push((archive) => this.#request(archive));
-        await Promise.all(programs.map((p) => this.#inStorm(p)));
+        if (site.random.oneIn(3)) programs.push((archive) => this.#underOtherRules(archive));
+        const pinning = site.random.oneIn(4) ? [this.#pinAndUnpin()] : [];
+        await Promise.all([...programs.map((p) => this.#inStorm(p)), ...pinning]);
       }
       await this.#calm();
       if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
     }
     await this.#stormOfReaders();
+    await requireNothingToDo(site);
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
     for (const [at, tree] of this.#points) await this.#restore(at, tree);
+  }
+
+  /** What a keeper does that has these rules for a moment, in which its scan gets no turn. */
+  async #underOtherRules(archive: Archive): Promise<void> {
+    const { policy, policy: { rules } } = archive;
+    const change = this.#users.pick([{ copies: ["b"] }, { copies: [] }, { release: false }]);
+    const other = rules.with(-1, { ...rules.at(-1)!, ...change });
+    const agent = agentOf({ ...archive, policy: { ...policy, rules: other } });
+    this.tally.undoneChanges++;
+    await copyPass(agent, { settleMs: 0, retriesAll: false });
+    await releasePass(agent);
+    await point(agent);
+  }
+
+  async #pinAndUnpin(): Promise<void> {
+    const { site } = this, inos = [1, ...site.disk.tree().values().map(({ ino }) => ino)];
+    const roots = [this.#users.pick(inos)];
+    const command = (run: (archive: Archive) => Promise<void>) =>
+      openArchive(site.env()).then(run).then(
+        () => true,
+        (e) => e instanceof FsError ? false : Promise.reject(e),
+      );
+    await command((archive) => pin(archive, roots, { until: null, dryRun: false }, quiet));
+    await site.sleep(0);
+    // The mount can crash meanwhile.
+    while (!await command((archive) => unpin(archive, roots, { ...NOW, recursive: false }, quiet)));
+    this.tally.undoneChanges++;
   }
 
   async #request(archive: Archive): Promise<void> {

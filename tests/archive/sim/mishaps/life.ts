@@ -4,7 +4,7 @@
  *
  * Demanded: no wrong byte and no second checksum (versions.ts); nothing lost that had a good copy
  * (claims.ts); no false "ok" (verdicts.ts); after each recovery, an "ok"; and an index that
- * equals a replay of the points (index_check.ts).
+ * equals a replay of the points (index_check.ts). In the end no work is left (amnesia.ts).
  */
 
 import assert from "node:assert/strict";
@@ -18,6 +18,7 @@ import { type Archive, openArchive } from "../../../../archive/stored/state/home
 import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { stampedPieces } from "../../../../archive/stored/state/stamp.ts";
 import { KILLED } from "../../model/site.ts";
+import { requireNothingToDo } from "../amnesia.ts";
 import { IndexCheck } from "../index_check.ts";
 import { Administrator, noDuties } from "./administrator.ts";
 import { Claims } from "./claims.ts";
@@ -79,6 +80,7 @@ export class MishapLife {
       await world.source.goIfAllowed();
       await this.#checkIndex();
     }
+    await requireNothingToDo(site);
     await this.#requireReadable();
   }
 
