@@ -111,7 +111,9 @@ function fileCommands(c: Command, perform: Perform): void {
   for (const [verb, description, wait] of FILE_COMMANDS) {
     const sub = c.command(verb).description(description).argument("[path...]").option(...FILES_FROM)
       .option(...RECURSIVE).option("-w, --wait", wait).option(...DRY_RUN);
-    if (verb === "release") sub.option("-f, --force", "also what pins and rules keep online");
+    if (verb === "release") {
+      sub.option("-f, --force", "also what pins, rules and writers keep online");
+    }
     sub.action((paths, o) => {
       requirePaths(paths, o);
       return perform(async (r) => (await files()).act(r, verb, paths, o));

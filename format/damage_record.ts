@@ -17,10 +17,12 @@ import { blockCrcOk, sealBlock } from "./crc32c.ts";
 export const DAMAGE_OFFSET = 17 * SM_SIZE;
 /** The record as a file of a mount, below `.scoutfs`. */
 export const DAMAGE_FILE = "damage";
+/** Beside it, the file that lists its lost writes, and clears them when `clear` is written to it. */
+export const LOST_WRITES_FILE = "lost_writes";
 
 const MAGIC = 0x474d4453; // "SDMG"
 const JSON_AT = 16;
-const MAX_FINDINGS = 6, MAX_TEXT = 240, MAX_FILES = 32;
+const MAX_FINDINGS = 6, MAX_TEXT = 240, MAX_FILES = 32, MAX_LOST = 12;
 /** Leaves room for the fields that a repair or a check sets. */
 const MAX_JSON_BYTES = SM_SIZE - JSON_AT - 128;
 
@@ -43,6 +45,19 @@ export interface FailedFile {
   readonly name?: string;
 }
 
+/** A file that lacks data which a program believes it has written, and who noticed that first. */
+export interface LostWrite extends Pick<Finding, "host" | "at"> {
+  readonly ino: number;
+}
+
+export interface LostWrites {
+  readonly files: readonly LostWrite[];
+  /** There was no room for further files. */
+  readonly isPartial: boolean;
+}
+
+export const NO_LOST_WRITES: LostWrites = { files: [], isPartial: false };
+
 export interface Damage {
   readonly findings: readonly Finding[];
   /** The first on which calls have failed. */
@@ -54,6 +69,8 @@ export interface DamageRecord extends Damage {
   readonly serial: number;
   /** When the last repair that may have lost files began; 0: there was none. */
   readonly lossyRepairAt: number;
+  /** No check can see these, so they stay until an administrator clears them. */
+  readonly lostWrites?: LostWrites;
 }
 
 /** What a check has found that began when the record had this serial. */
@@ -77,6 +94,9 @@ const isFinding = ({ kind, text, host, at, blocks = [0, 0] }: Finding): boolean 
 const isFile = ({ ino, name = "" }: FailedFile): boolean =>
   isCount(ino) && typeof name === "string";
 
+const isLostWrite = ({ ino, host, at }: LostWrite): boolean =>
+  isCount(ino) && typeof host === "string" && isCount(at);
+
 /** Null if it is malformed. An outcome is a record without `lossyRepairAt`. */
 export function parseDamage(text: string): DamageRecord | null {
   let all: DamageRecord;
@@ -89,7 +109,8 @@ export function parseDamage(text: string): DamageRecord | null {
   const each = <T>(list: readonly T[], isValid: (one: T) => boolean) =>
     Array.isArray(list) && list.every((one) => isValid(Object(one)));
   const isValid = isCount(all.serial) && isCount(all.lossyRepairAt) &&
-    each(all.findings, isFinding) && each(all.files, isFile);
+    each(all.findings, isFinding) && each(all.files, isFile) &&
+    each((all.lostWrites ?? NO_LOST_WRITES).files, isLostWrite);
   return isValid ? all : null;
 }
 
@@ -134,6 +155,24 @@ export function withDamage(record: DamageRecord, more: Damage): DamageRecord {
   const isSame = serial === record.serial && files.length === record.files.length;
   return isSame ? record : { ...record, serial, findings, files };
 }
+
+/** As `withDamage`, for lost writes. */
+export function withLostWrites(record: DamageRecord, more = NO_LOST_WRITES): DamageRecord {
+  const known = record.lostWrites ?? NO_LOST_WRITES;
+  const lostWrites = { files: [...known.files], isPartial: known.isPartial || more.isPartial };
+  const { files } = lostWrites, changed = { ...record, lostWrites };
+  for (const { ino, host, at } of more.files) {
+    if (files.some((file) => file.ino === ino)) continue;
+    files.push({ ino, host: host.slice(0, 64), at });
+    if (files.length <= MAX_LOST && bytesOf(changed).length <= MAX_JSON_BYTES) continue;
+    files.pop();
+    lostWrites.isPartial = true;
+  }
+  const isSame = files.length === known.files.length && lostWrites.isPartial === known.isPartial;
+  return isSame ? record : changed;
+}
+
+export const withoutLostWrites = ({ lostWrites: _, ...rest }: DamageRecord): DamageRecord => rest;
 
 /** A check speaks for all that was known when it began, and not for what was met since. */
 export function afterCheck(record: DamageRecord, outcome: CheckOutcome): DamageRecord {

@@ -12,8 +12,8 @@
  *                      cursor:  u32 LINKS, XATTRS, EXTENTS or END, and two u64; at first LINKS, 0, 0
  *     READ_FILES       request: u64 ino, u64 data_version, u32 size
  *                      output:  a u32 errno for each, then `size` bytes for each
- *     CHANGE_INODES    request: u64 ino, u32 RELEASES | STAGES | FREES_BEHIND_END,
- *                               u64 data_version to release,
+ *     CHANGE_INODES    request: u64 ino, u32 RELEASES | STAGES | FREES_BEHIND_END | SPARES_WRITERS | RANGED,
+ *                               u64 data_version to release, with RANGED u64 offset and length in whole blocks,
  *                               with STAGES u64 data_version and bytes data, u32 attributes to set,
  *                               their bytes name and bytes value, u32 attributes to remove, their bytes name
  *                      output:  a u32 errno for each
@@ -29,6 +29,8 @@
  *                      output:  a u32 errno for each, then a u64 ino for each
  *     FINISH_DIRECTORIES request: u64 ino, bytes name of a hidden attribute, fields
  *                      output:  a u32 errno for each
+ *     READ_WRITER_MAPS request: u64 group number of a writer map (writer_maps.ts)
+ *                      output:  128 bytes for each
  */
 
 import { FormatError, getI64, getU64, setI64, setU64 } from "./bytes.ts";
@@ -39,6 +41,11 @@ export const MEASURES = 0x80;
 
 /** Flags of a change. A mount that refuses `MEASURES` refuses the last too, with EINVAL. */
 export const RELEASES = 1, STAGES = 2, FREES_BEHIND_END = 4;
+/**
+ * Further ones, which only mounts with READ_WRITER_MAPS take. The first makes the change fail with EBUSY
+ * if the file is open for writing on any mount. The second limits its release to a range of bytes.
+ */
+export const SPARES_WRITERS = 8, RANGED = 16;
 
 /** Flag of a new inode. */
 export const RETAINED = 1;

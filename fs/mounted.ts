@@ -15,6 +15,7 @@ import { WaiterReport } from "./background/waiter_report.ts";
 import { Fs, type FsParts } from "./engine/fs.ts";
 import { CorruptError, errnoError } from "./io/errors.ts";
 import { findInode } from "./ops/inode.ts";
+import { reportLostWrite } from "./ops/lost_writes.ts";
 import { WriteThrottle } from "./engine/write_throttle.ts";
 import { spaceSource } from "./ops/space_source.ts";
 
@@ -39,6 +40,7 @@ export class MountedFs extends Fs {
     this.throttle = new WriteThrottle(spaceSource(this, host), this.waiters);
     const { report } = spaceSource(this, host, WAITERS_PREFIX);
     this.#waiterReport = new WaiterReport(this.clock, this.waiters, report);
+    this.deferred.onLost = (ino, cause) => reportLostWrite(this, ino, cause);
     this.trans.onNewLogTree = () => this.merging.start(MERGE_DELAY_MS);
     this.trans.onNoSpace(() => this.orphans.makeSpace());
   }

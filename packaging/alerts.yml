@@ -184,6 +184,11 @@ groups:
         labels: { severity: critical, reason: volume_damaged }
         annotations:
           summary: "{{ $labels.mountpoint }}: the volume is damaged; run scoutfs status"
+      - alert: ScoutfsArchiveWritesLost
+        expr: scoutfs_archive_problem{reason="writes_lost"} > 0
+        labels: { severity: warning, reason: writes_lost }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: data that programs wrote is lost; run scoutfs status"
       - alert: ScoutfsArchiveFilesDropped
         expr: scoutfs_archive_problem{reason="files_dropped"} > 0
         labels: { severity: critical, reason: files_dropped }

@@ -21,6 +21,7 @@ const WORDS: Record<Holder, string> = {
   pinned: "pinned",
   kept_by_rule: "kept online by a rule",
   damaged: "damaged",
+  open_for_writing: "open for writing",
   unlinked: "open without a name",
   archive: "in the archive's directory",
   unwritten: "preallocated within files",

@@ -38,6 +38,7 @@ export class Outcomes {
     if (result === "done") this.#bytes += outcome.bytes;
     const lines = result === "done" && this.dryRun ? [`would ${verb} ${path}`] : [];
     report.result({ ...outcome, ...jsonText("path", path) }, ...lines);
+    if (outcome.isOpenForWriting && !isNamed) report.note(`${path} stays online: ${reason}`);
     if (result === "done" || result === "already" || (result === "excluded" && !isNamed)) return;
     if (!isThawing) Deno.exitCode = 1;
     if (result === "later" && count > MAX_WAITING_NAMED) return;

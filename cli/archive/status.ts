@@ -137,6 +137,10 @@ function rowsOf(env: HostEnv, status: ArchiveStatus, holders: ShownHolders): str
       ? []
       : [["dropped by fsck", counted(status.dropped.files, "file")]],
     ...status.dropped.named.map((path) => ["", shownPath(env, path)]),
+    ...status.lostWrites.named.map((
+      path,
+      i,
+    ) => [i === 0 ? "lost writes" : "", shownPath(env, path)]),
     ["stage requests", counted(status.stageRequests, "file")],
     ["waited for", counted(waiters.length, "file")],
     ...waiters.map((path) => ["", shownPath(env, path)]),
@@ -174,6 +178,7 @@ function printArchive(
       endangered,
       offline,
       damaged,
+      lostWrites: { ...status.lostWrites, named: status.lostWrites.named.map(named) },
       dropped: { ...status.dropped, named: status.dropped.named.map(named) },
       waiters,
       unserved: status.unserved.map((one) => ({ ...one, files: one.files.map(named) })),

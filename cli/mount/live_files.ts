@@ -4,7 +4,13 @@
  * with the reference's errno and leaves the old value.
  */
 
-import { DAMAGE_FILE, parseDamage } from "../../format/damage_record.ts";
+import {
+  DAMAGE_FILE,
+  type DamageRecord,
+  LOST_WRITES_FILE,
+  NO_LOST_WRITES,
+  parseDamage,
+} from "../../format/damage_record.ts";
 import { EINVAL, ERANGE, ETIMEDOUT } from "../../format/errno.ts";
 import { mountState, type SessionState, STATE_HELP, type StateName } from "./state.ts";
 import { VolumeOptions } from "../../format/super.ts";
@@ -46,24 +52,38 @@ export function liveFiles(parts: LiveParts): HiddenDirectory {
     ["counters", counterFiles(parts)],
     ["state", stateFiles(parts)],
     [DAMAGE_FILE, damageFile(parts.fs)],
+    [LOST_WRITES_FILE, lostWritesFile(parts.fs)],
   ]);
 }
 
-/** The volume's record of damage, as JSON. `fsck --online` writes what it has found. */
-function damageFile({ damage, clock }: MountedFs): HiddenFile {
+async function damageJson({ damage, clock }: MountedFs, partOf: (record: DamageRecord) => object) {
+  let text = "";
+  const read = damage.read().then((record) => void (text = `${JSON.stringify(partOf(record))}\n`));
+  await waitAtMost(clock, SILENT_DEVICE_MS, read);
+  if (text === "") throw errnoError(ETIMEDOUT);
+  return text;
+}
+
+function lostWritesFile(fs: MountedFs): HiddenFile {
   return {
     isPrivate: true,
-    read: async () => {
-      let text = "";
-      const read = damage.read().then((record) => void (text = `${JSON.stringify(record)}\n`));
-      await waitAtMost(clock, SILENT_DEVICE_MS, read);
-      if (text === "") throw errnoError(ETIMEDOUT);
-      return text;
+    read: () => damageJson(fs, (record) => record.lostWrites ?? NO_LOST_WRITES),
+    write: (text) => {
+      if (text.trim() !== "clear") throw errnoError(EINVAL);
+      return fs.damage.clearLostWrites();
     },
+  };
+}
+
+/** The volume's record of damage, as JSON. `fsck --online` writes what it has found. */
+function damageFile(fs: MountedFs): HiddenFile {
+  return {
+    isPrivate: true,
+    read: () => damageJson(fs, (record) => record),
     write: (text) => {
       const outcome = parseDamage(text);
       if (outcome === null) throw errnoError(EINVAL);
-      return damage.checked(outcome);
+      return fs.damage.checked(outcome);
     },
   };
 }

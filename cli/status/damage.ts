@@ -1,6 +1,13 @@
 /** The volume's record of damage (format/damage_record.ts), as `scoutfs status` shows it. */
 
-import type { DamageRecord, FailedFile, Finding } from "../../format/damage_record.ts";
+import {
+  type DamageRecord,
+  type FailedFile,
+  type Finding,
+  LOST_WRITES_FILE,
+  type LostWrite,
+  type LostWrites,
+} from "../../format/damage_record.ts";
 import { printable } from "../../format/text.ts";
 import { PathFinder } from "../../fs/check/paths.ts";
 import { readDamage } from "../../fs/io/damage_block.ts";
@@ -11,6 +18,11 @@ export interface KnownDamage {
   readonly findings: readonly Pick<Finding, "kind" | "text" | "host" | "at">[];
   /** From the volume's root, as fsck writes paths. More files may be affected. */
   readonly files: readonly string[];
+  /** Absent while no write is known to be lost. With `partial`, the mounts' logs name more files. */
+  readonly lost_writes?: {
+    readonly files: readonly (LostWrite & { readonly path: string })[];
+    readonly partial: boolean;
+  };
 }
 
 /** Throws FsError when the data device cannot be read. */
@@ -19,6 +31,15 @@ export function knownDamage(meta: Device, data: Device, fsid: bigint): KnownDama
   return {
     findings: record.findings.map(({ kind, text, host, at }) => ({ kind, text, host, at })),
     files: record.files.length === 0 ? [] : pathsOf(meta, record),
+    ...record.lostWrites && { lost_writes: withPaths(meta, record.lostWrites) },
+  };
+}
+
+function withPaths(meta: Device, { files, isPartial }: LostWrites) {
+  const paths = new PathFinder(meta, new SystemRandom());
+  return {
+    files: files.map((file) => ({ ...file, path: paths.pathOf(file.ino) ?? `<${file.ino}>` })),
+    partial: isPartial,
   };
 }
 
@@ -45,11 +66,21 @@ export function damageProblems({ findings }: KnownDamage): string[] {
   return [`metadata is damaged${stalls}: ${next}`, ...problems];
 }
 
+export const lostWritesProblem = (mountpoint: string): string =>
+  "data that programs wrote is lost: tell the files' owners, then write `clear` to " +
+  `${printable(mountpoint)}/.scoutfs/${LOST_WRITES_FILE}`;
+
 /** Rows of a label and a text. */
-export function damageRows({ findings, files }: KnownDamage): string[][] {
+export function damageRows({ findings, files, lost_writes }: KnownDamage): string[][] {
   const labelled = (label: string, texts: readonly string[]) =>
     texts.map((text, i) => [i === 0 ? label : "", printable(text)]);
-  const line = ({ text, host, at }: KnownDamage["findings"][number]): string =>
+  const line = ({ text, host, at }: Pick<Finding, "text" | "host" | "at">): string =>
     at === 0 ? text : `${new Date(at).toISOString().slice(0, 19)}Z ${host}: ${text}`;
-  return [...labelled("damage:", findings.map(line)), ...labelled("affects:", files)];
+  const lost = lost_writes?.files.map((file) => line({ ...file, text: file.path })) ?? [];
+  if (lost_writes?.partial) lost.push("the logs of the mounts name more files");
+  return [
+    ...labelled("damage:", findings.map(line)),
+    ...labelled("affects:", files),
+    ...labelled("lost writes:", lost),
+  ];
 }

@@ -15,7 +15,7 @@ import type { KeyRefusal } from "../../net/keys/keyring.ts";
 import { mayRun, previousLeaders, type SlotRecord } from "../../net/quorum/blocks.ts";
 import { votesNeeded } from "../../net/quorum/election.ts";
 import { OTHER_MOUNTS, type Report, type Trouble } from "../../net/quorum/report.ts";
-import { damageProblems, type KnownDamage } from "./damage.ts";
+import { damageProblems, type KnownDamage, lostWritesProblem } from "./damage.ts";
 import { printable } from "../../format/text.ts";
 import { type Ipv4Addr } from "../../fs/io/env.ts";
 import { type FailedCheck } from "../mount/fence_checks.ts";
@@ -332,6 +332,7 @@ function warningsOf(facts: Facts, { members, clients, concerns }: Findings): str
   if (census.finalizedLogTrees >= Math.max(LEAST_BACKLOG, BACKLOG_ROUNDS * census.mounts.length)) {
     warnings.push(`${census.finalizedLogTrees} log trees wait to be merged`);
   }
+  if (facts.damage?.lost_writes) warnings.push(lostWritesProblem(mount.mountpoint));
   if (whyNoDamage !== undefined) warnings.push(`damage may go unseen: ${whyNoDamage}`);
   const { total, free } = census.meta;
   if (free === 0) warnings.push("the metadata device is full");

@@ -10,6 +10,7 @@
 import { INODE_GROUP_SIZE } from "../../format/constants.ts";
 import { ENOLINK } from "../../format/errno.ts";
 import { CMD_OPEN_INO_MAP, OpenInoMap, OpenInoMapArgs } from "../../format/wire.ts";
+import { mapOfGroup } from "../../format/writer_maps.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
 import { TimeSlice } from "../io/time_slice.ts";
@@ -91,6 +92,11 @@ export class Orphans {
     const map = OpenInoMap.alloc();
     map.args.groupNr = group;
     map.args.reqId = reqId;
+    const ofWriters = mapOfGroup(group);
+    if (ofWriters !== null) {
+      this.fs.writers.addOwn(ofWriters, map);
+      return map;
+    }
     this.fs.refs.openMap(group, map.bits);
     for (const ino of this.#queued) {
       if (Math.floor(ino / INODE_GROUP_SIZE) === group) map.setBit(ino % INODE_GROUP_SIZE);

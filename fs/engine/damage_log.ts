@@ -16,6 +16,8 @@ import {
   type Finding,
   NO_DAMAGE,
   withDamage,
+  withLostWrites,
+  withoutLostWrites,
 } from "../../format/damage_record.ts";
 import {
   type DamageChange,
@@ -49,6 +51,9 @@ export function findingOf(
   return { kind, text, host, at: 1000 * clock.realtime().sec };
 }
 
+const merged = (record: DamageRecord, more: DamageRecord): DamageRecord =>
+  withLostWrites(withDamage(record, more), more.lostWrites);
+
 export class DamageLog {
   /** How often this mount has met damage. */
   count = 0;
@@ -74,11 +79,27 @@ export class DamageLog {
     this.#add([this.#findingOf(e, "metadata")], [file]);
   }
 
+  /** Returns false if the file was noted a moment ago. Every file counts, however many there are. */
+  noteLostWrite(ino: number): boolean {
+    if (!this.#isNews(`lost ${ino}`, Infinity)) return false;
+    const { host, clock } = this.env, files = [{ ino, host, at: 1000 * clock.realtime().sec }];
+    this.#unwritten = withLostWrites(this.#unwritten, { files, isPartial: false });
+    this.#add([], []);
+    return true;
+  }
+
+  /** Throws DeviceError. */
+  async clearLostWrites(): Promise<void> {
+    if (this.#unwritten !== NO_DAMAGE) this.#add([], []);
+    await this.#change(withoutLostWrites);
+    this.#recent.clear();
+  }
+
   /** Throws DeviceError. */
   async read(): Promise<DamageRecord> {
     if (this.#unwritten !== NO_DAMAGE) this.#add([], []);
     await this.#last;
-    return withDamage(await fetchDamage(this.env.dataQueue, this.env.fsid), this.#unwritten);
+    return merged(await fetchDamage(this.env.dataQueue, this.env.fsid), this.#unwritten);
   }
 
   /** Throws DeviceError. */
@@ -101,13 +122,13 @@ export class DamageLog {
     return { ...findingOf("data", e.message, host, clock), blocks };
   }
 
-  #isNews(key: string): boolean {
+  #isNews(key: string, most = MAX_REMEMBERED): boolean {
     const now = this.env.clock.now();
     if (now - this.#recentSince > REMEMBERED_MS) {
       this.#recent.clear();
       this.#recentSince = now;
     }
-    if (this.#recent.has(key) || this.#recent.size >= MAX_REMEMBERED) return false;
+    if (this.#recent.has(key) || this.#recent.size >= most) return false;
     this.#recent.add(key);
     return true;
   }
@@ -119,7 +140,7 @@ export class DamageLog {
     let written: DamageRecord | null = null;
     this.#change((record) => {
       this.#isDue = false;
-      return withDamage(record, written = this.#unwritten);
+      return merged(record, written = this.#unwritten);
     }).then(() => {
       if (this.#unwritten === written) this.#unwritten = NO_DAMAGE;
     }, (e) => {

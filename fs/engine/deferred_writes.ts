@@ -35,7 +35,6 @@ export interface DeferredWrite {
 
 export class DeferredWrites {
   readonly #dev: Device;
-  readonly #log: (line: string) => void;
   /** Of each file the last write, and how many it has. */
   readonly #files = new Map<number, { last: DeferredWrite; count: number }>();
   readonly #failures = new Map<number, FsError>();
@@ -47,10 +46,10 @@ export class DeferredWrites {
   #chargedBytes = 0;
   /** How many have failed since the mount began. */
   lost = 0;
+  onLost: (ino: number, cause: FsError) => void = () => {};
 
-  constructor(dev: Device, readonly limitBytes: number, log: (line: string) => void) {
+  constructor(dev: Device, readonly limitBytes: number) {
     this.#dev = dev;
-    this.#log = log;
   }
 
   /** Resolves when all that are here now are applied; null when there are none. */
@@ -130,9 +129,7 @@ export class DeferredWrites {
   #failed(ino: number, e: unknown): void {
     if (!(e instanceof FsError)) throw e;
     this.lost++;
-    if (!this.#failures.has(ino)) {
-      this.#log(`error: a write to inode ${ino} failed after it was answered: ${e.message}`);
-    }
+    this.onLost(ino, e);
     this.#failures.set(ino, this.#unreported = e);
   }
 }

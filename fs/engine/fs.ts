@@ -30,6 +30,7 @@ import { ItemCache } from "./item_cache.ts";
 import type { ServerLink } from "../io/link.ts";
 import { LockClient, type LockHooks } from "./lock_client.ts";
 import { type Op, OpRunner, type ParanoidOptions } from "./op.ts";
+import { OpenWriters } from "./open_writers.ts";
 import { Quota } from "./quota.ts";
 import { DataWaiters } from "./data_waiters.ts";
 import { DEFAULT_ENGINE_LIMITS, type EngineLimits, type MountOptions } from "./options.ts";
@@ -129,6 +130,7 @@ export abstract class Fs {
   readonly readStreams: ReadStreams;
   readonly readMemos = new ReadMemos();
   readonly refs = new InodeRefs();
+  readonly writers: OpenWriters;
   readonly scratch = new Scratch();
   readonly quota: Quota;
   /** Totals and the xattr index, which are read without locks. */
@@ -167,6 +169,7 @@ export abstract class Fs {
     this.fmtVers = parts.superBlock.fmtVers;
     this.rid = parts.rid;
     this.link = link;
+    this.writers = new OpenWriters(link);
     this.clock = parts.clock;
     this.waiters = new DataWaiters(parts.clock);
     this.random = parts.random;
@@ -189,7 +192,7 @@ export abstract class Fs {
     this.readStreams = new ReadStreams(this.dataCache.capacity / 4);
     this.dirtyData = new DirtyData(dataQueue, this.dataCache, writeBehindBytes / 2);
     // Deferred writes count twice: they are copied to the dirty data, full or not.
-    this.deferred = new DeferredWrites(data, writeBehindBytes / 4, this.log);
+    this.deferred = new DeferredWrites(data, writeBehindBytes / 4);
     this.cache = new BlockCache(meta, this.fsid, {
       queue: parts.metaQueue,
       limitBytes: this.limits.blockCacheBytes,

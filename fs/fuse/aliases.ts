@@ -28,6 +28,8 @@ import type { Answer, Handler } from "./session.ts";
 
 /** Numbers of aliases: above all that inodes get, below those of hidden_tree.ts. */
 const FIRST_ALIAS = 2 ** 51;
+/** Those of `.scoutfs/agent` are the odd ones. */
+export const isAgentAlias = (node: number): boolean => node > FIRST_ALIAS && node % 2 === 1;
 const PRUNE_MS = 1_000;
 /** In struct fuse_entry_out: the generation, and the lifetimes of name and attributes. */
 const ENTRY_GENERATION = 8, ENTRY_LIFETIMES = [16, 40] as const;
@@ -79,7 +81,7 @@ export class NodeAliases {
     // Also for the file's own node: its cluster lock may go before the answer does.
     bytes.fill(0, ...ENTRY_LIFETIMES);
     if (forAgent) {
-      this.#putAlias(req, ino);
+      this.#putAlias(req, ino, true);
       return length;
     }
     return this.rules.needsAlias(req.pid, ino).then((needed) => {
@@ -91,8 +93,9 @@ export class NodeAliases {
   }
 
   /** Has the entry that answers `req` lead to a new alias, which is returned. */
-  #putAlias(req: FuseRequest, ino: number): number {
-    const node = this.#next++, { undo, out: { view } } = req;
+  #putAlias(req: FuseRequest, ino: number, forAgent = false): number {
+    const node = this.#next + Number(forAgent), { undo, out: { view } } = req;
+    this.#next += 2;
     this.#inos.set(node, ino);
     req.undo = () => {
       undo?.();

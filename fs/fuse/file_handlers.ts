@@ -12,6 +12,8 @@ import { lseek } from "../ops/seek.ts";
 import { setattrJob } from "../ops/setattr.ts";
 import { setU64 } from "../../format/bytes.ts";
 import * as abi from "./abi.ts";
+import { isAgentAlias } from "./aliases.ts";
+import { opensForWriting } from "./kernel_cache.ts";
 import type { FuseRequest } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
@@ -19,17 +21,23 @@ import { readHandler } from "./read_handler.ts";
 import { writeHandler } from "./write_handler.ts";
 import { O_TRUNC } from "../../format/linux.ts";
 
+/** An agent opens a file for writing only to stage or release it. */
+const isWriter = (req: FuseRequest, flags: number): boolean =>
+  opensForWriting(flags) && !isAgentAlias(req.node);
+
 export function fileHandlers(context: ServeContext, table: HandlerTable): void {
   const { fs, cache, sizes, times } = context;
 
   const open = (req: FuseRequest, flags: number): Answer => {
-    const ino = req.ino, isAlias = req.node !== ino;
+    const ino = req.ino, isAlias = req.node !== ino, writes = isWriter(req, flags);
     const opened = run(fs, req, (op) => {
       const inode = getattr(op, fs, ino);
       checkOpen(fs, req, inode, flags);
       op.apply();
       fs.refs.open(ino);
+      if (writes) fs.writers.opened(ino);
       req.undo = () => {
+        if (writes) fs.writers.closed(ino);
         cache.released(ino, flags, isAlias);
         fs.refs.release(ino);
       };
@@ -59,6 +67,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     return cut instanceof Promise ? cut.then(() => open(req, flags)) : open(req, flags);
   };
   table[abi.RELEASE] = (req) => {
+    if (isWriter(req, req.u32(8))) fs.writers.closed(req.ino);
     cache.released(req.ino, req.u32(8), req.node !== req.ino);
     fs.refs.release(req.ino);
     sizes.closed(req.ino);

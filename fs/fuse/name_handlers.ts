@@ -9,6 +9,7 @@ import { create, link, lookup, readlink, rmdir, symlink, tmpfile, unlink } from 
 import { rename } from "../ops/rename.ts";
 import { setattrJob } from "../ops/setattr.ts";
 import * as abi from "./abi.ts";
+import { opensForWriting } from "./kernel_cache.ts";
 import type { KnownNames } from "./known_names.ts";
 import { LEASE_MS } from "./name_leases.ts";
 import { lookupToOpen } from "./open_existing.ts";
@@ -54,7 +55,9 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
       const ino = make(op);
       const inode = resultOf(op);
       fs.refs.open(ino);
+      if (opensForWriting(flags)) fs.writers.opened(ino);
       req.undo = () => {
+        if (opensForWriting(flags)) fs.writers.closed(ino);
         context.cache.released(ino, flags);
         fs.refs.release(ino);
         fs.refs.forget(ino, 1);

@@ -7,6 +7,7 @@
 import { O_APPEND, O_DIRECT } from "../../format/linux.ts";
 import { getattr } from "../ops/attr.ts";
 import { write } from "../ops/data.ts";
+import { writeOut } from "../ops/write_out.ts";
 import * as abi from "./abi.ts";
 import type { ServeContext } from "./handler.ts";
 import type { FuseRequest } from "./request.ts";
@@ -72,7 +73,7 @@ function writePage({ fs, notifier }: ServeContext, req: FuseRequest, w: Write): 
     notifier.invalidateAttributes(w.ino);
     return putWritten(req, bytes);
   };
-  const written = write(fs, w);
+  const written = writeOut(fs, w);
   return written instanceof Promise ? written.then(put) : put(written);
 }
 

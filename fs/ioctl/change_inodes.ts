@@ -6,7 +6,14 @@
  */
 
 import { EINVAL } from "../../format/errno.ts";
-import { type BatchReader, FREES_BEHIND_END, RELEASES, STAGES } from "../../format/ioctl_batch.ts";
+import {
+  type BatchReader,
+  FREES_BEHIND_END,
+  RANGED,
+  RELEASES,
+  SPARES_WRITERS,
+  STAGES,
+} from "../../format/ioctl_batch.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import { parseTags, TAG_HIDE } from "../../format/xattr_tags.ts";
 import { CAP_DAC_OVERRIDE, ROOT_CALLER } from "../engine/caller.ts";
@@ -15,7 +22,7 @@ import type { Op } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
 import { MAX_BLOCK } from "../ops/extents.ts";
 import { inLanes } from "../ops/lanes.ts";
-import { freeBehindEnd, release } from "../ops/release.ts";
+import { type BlockRange, blocksIn, freeBehindEnd, release } from "../ops/release.ts";
 import { stage } from "../ops/stage.ts";
 import { changeXattrQuietly } from "../ops/xattr.ts";
 import { attempt, errnoTable, numberedInode, receiveBatch } from "./batch.ts";
@@ -31,27 +38,40 @@ interface Contents {
   readonly data: Uint8Array;
 }
 
-/** A release of that data_version, a stage, freeing, or an attribute; the value null removes it. */
-type Step = bigint | Contents | "free behind end" | {
+type Release = Pick<BlockRange, "first" | "last" | "dataVersion">;
+
+/** A release, a stage, freeing, or an attribute; the value null removes it. */
+type Step = Release | Contents | "free behind end" | {
   readonly name: Uint8Array;
   readonly value: Uint8Array | null;
 };
 
-function decode(input: BatchReader): { ino: number; steps: Step[] } {
+interface Change {
+  readonly ino: number;
+  readonly sparesWriters: boolean;
+  readonly steps: readonly Step[];
+}
+
+const ALL_FLAGS = RELEASES | STAGES | FREES_BEHIND_END | SPARES_WRITERS | RANGED;
+const ALL_BLOCKS = { first: 0, last: MAX_BLOCK };
+
+function decode(input: BatchReader): Change {
   const ino = input.u64(), flags = input.u32(), dataVersion = input.big();
-  if (flags > (RELEASES | STAGES | FREES_BEHIND_END)) throw errnoError(EINVAL);
+  if (flags > ALL_FLAGS) throw errnoError(EINVAL);
+  const blocks = (flags & RANGED) !== 0 ? blocksIn(input.big(), input.big()) : ALL_BLOCKS;
+  if (blocks === null || blocks.last < blocks.first) throw errnoError(EINVAL);
   const name = () => {
     const bytes = input.bytes();
     // A malformed name has all bits, and fails in its turn.
     if ((parseTags(bytes) & TAG_HIDE) === 0 || bytes.includes(0)) throw errnoError(EINVAL);
     return bytes;
   };
-  const steps: Step[] = (flags & RELEASES) !== 0 ? [dataVersion] : [];
+  const steps: Step[] = (flags & RELEASES) !== 0 ? [{ ...blocks, dataVersion }] : [];
   if ((flags & STAGES) !== 0) steps.push({ dataVersion: input.big(), data: input.bytes() });
   if ((flags & FREES_BEHIND_END) !== 0) steps.push("free behind end");
   for (let n = input.u32(); n > 0; n--) steps.push({ name: name(), value: input.bytes() });
   for (let n = input.u32(); n > 0; n--) steps.push({ name: name(), value: null });
-  return { ino, steps };
+  return { ino, sparesWriters: (flags & SPARES_WRITERS) !== 0, steps };
 }
 
 export async function changeInodes(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
@@ -59,12 +79,12 @@ export async function changeInodes(fs: Fs, rq: IoctlRequest): Promise<IoctlReply
   requireWritableMount(rq);
   const batch = await receiveBatch(fs, rq, decode), { requests } = batch;
   const errnos = errnoTable(batch);
-  const onBehalf = (i: number, work: (ino: number) => unknown) =>
-    errnos[i] === 0 && attempt(() => work(requests[i].ino), (errno) => errnos[i] = errno);
-  // Locks and blocks are fetched together, before the steps go one by one.
-  await inLanes(fs.clock, requests.length, (i) => onBehalf(i, (ino) => withInode(fs, rq, ino)));
+  const onBehalf = (i: number, work: (change: Change) => unknown) =>
+    errnos[i] === 0 && attempt(() => work(requests[i]), (errno) => errnos[i] = errno);
+  // Locks, blocks and writer maps are fetched together, before the steps go one by one.
+  await inLanes(fs.clock, requests.length, (i) => onBehalf(i, (change) => prepare(fs, rq, change)));
   const steps = requests.flatMap(({ steps }, i) => steps.map((step) => ({ i, step })));
-  const next = (n: number) => onBehalf(steps[n].i, (ino) => take(fs, rq, ino, steps[n].step));
+  const next = (n: number) => onBehalf(steps[n].i, (change) => take(fs, rq, change, steps[n].step));
   await inLanes(fs.clock, steps.length, next, 1);
   return batch.reply(requests.length);
 }
@@ -80,17 +100,23 @@ const withInode = (fs: Fs, rq: IoctlRequest, ino: number, act?: (op: Op) => void
     rq.cancel,
   );
 
-function take(fs: Fs, rq: IoctlRequest, ino: number, step: Step): void | Promise<void> {
-  if (typeof step === "bigint") return releaseWhole(fs, rq, ino, step);
+const prepare = (fs: Fs, rq: IoctlRequest, { ino, sparesWriters }: Change) =>
+  withInode(fs, rq, ino, (op) => {
+    if (sparesWriters) fs.writers.requireNone(op, fs.locks.inode(ino), ino);
+  });
+
+function take(fs: Fs, rq: IoctlRequest, change: Change, step: Step): void | Promise<void> {
+  const { ino, sparesWriters } = change, file = { ino, sparesWriters, caller: ROOT_CALLER };
   if (step === "free behind end") {
-    return whileOpen(fs, rq, ino, () => freeBehindEnd(fs, ino, ROOT_CALLER));
+    return whileOpen(fs, rq, ino, () => freeBehindEnd(fs, file));
   }
+  if ("first" in step) return releaseRange(fs, rq, { ...file, ...step });
   if ("data" in step) return stageWhole(fs, rq, ino, step);
   return withInode(fs, rq, ino, (op) => changeXattrQuietly(op, fs, ino, step.name, step.value));
 }
 
-function releaseWhole(fs: Fs, rq: IoctlRequest, ino: number, dataVersion: bigint): Promise<void> {
-  const range = { ino, first: 0, last: MAX_BLOCK, dataVersion, caller: ROOT_CALLER };
+function releaseRange(fs: Fs, rq: IoctlRequest, range: BlockRange): Promise<void> {
+  const { ino } = range;
   return whileOpen(fs, rq, ino, () => rq.inodes.releasing(ino, () => release(fs, range)));
 }
 

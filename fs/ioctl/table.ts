@@ -29,6 +29,7 @@ import {
   IOC_PRIVATE_FIEMAP,
   IOC_PUNCH_OFFLINE,
   IOC_READ_FILES,
+  IOC_READ_WRITER_MAPS,
   IOC_READ_XATTR_INDEX,
   IOC_READ_XATTR_TOTALS,
   IOC_RELEASE,
@@ -76,6 +77,7 @@ import {
   statfsMore,
   walkInodesIoctl,
 } from "./volume.ts";
+import { readWriterMaps } from "./writer_maps.ts";
 import type { IoctlReply, IoctlRequest } from "./request.ts";
 
 export type { IoctlReply, IoctlRequest };
@@ -116,6 +118,7 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_LOOKUP_NAMES, lookupNames],
   [IOC_MAKE_INODES, makeInodes],
   [IOC_FINISH_DIRECTORIES, finishDirectories],
+  [IOC_READ_WRITER_MAPS, readWriterMaps],
 ]);
 
 /**
@@ -129,6 +132,7 @@ const OUR_OWN = [
   IOC_LOOKUP_NAMES,
   IOC_MAKE_INODES,
   IOC_FINISH_DIRECTORIES,
+  IOC_READ_WRITER_MAPS,
 ];
 
 /** Carries out one ioctl; throws or rejects FsError, ENOTTY for what is not known. */

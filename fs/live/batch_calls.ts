@@ -5,7 +5,12 @@
 
 import { SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
-import { IOC_CHANGE_INODES, IOC_DESCRIBE_INODES, IOC_READ_FILES } from "../../format/ioctl.ts";
+import {
+  IOC_CHANGE_INODES,
+  IOC_DESCRIBE_INODES,
+  IOC_READ_FILES,
+  IOC_READ_WRITER_MAPS,
+} from "../../format/ioctl.ts";
 import {
   BATCH_ARGUMENT_BYTES,
   BatchReader,
@@ -19,15 +24,19 @@ import {
   MAX_BATCH_FILE_BYTES,
   MAX_RECORD_BYTES,
   MEASURES,
+  RANGED,
   RELEASES,
+  SPARES_WRITERS,
   STAGES,
   XATTRS,
 } from "../../format/ioctl_batch.ts";
 import { Inode } from "../../format/items.ts";
 import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
+import { MAP_BYTES } from "../../format/writer_maps.ts";
 import { FsError } from "../io/errors.ts";
 import { addressOf } from "../sys/libc.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
+import { findOpenForWriting } from "./open_for_writing.ts";
 import type { InodeCalls } from "./single_calls.ts";
 import {
   type Allocation,
@@ -56,18 +65,25 @@ export async function batchCalls(
   const probe = (flags: number) => call(root, IOC_DESCRIBE_INODES, 0, writer(0), 0, flags);
   if (await probe(0).catch(nullFor(ENOTTY)) === null) return null;
   const canMeasure = await probe(MEASURES).catch(nullFor(EINVAL)) !== null;
+  const seesWriters = await readWriterMaps(root, []).catch(nullFor(ENOTTY)) !== null;
   return {
     describe: (inos) => inBatches(inos, () => 0, (some) => describe(root, some), singles.describe),
     measure: canMeasure
       ? (inos) => inBatches(inos, () => 0, (some) => measure(root, some), singles.measure)
       : singles.measure,
     canFreeBehindEnd: canMeasure,
+    openForWriting: seesWriters
+      ? (among) => findOpenForWriting((groups) => readWriterMaps(root, groups), among)
+      : singles.openForWriting,
     readWhole: (files) =>
       inBatches(files, bytesToRead, (some) => read(root, some), singles.readWhole),
     async change(changes) {
-      const isUnknown = !canMeasure && changes.some((one) => one.freeBehindEnd);
+      const isUnknown = changes.some((one) =>
+        (one.freeBehindEnd && !canMeasure) || (one.range && !seesWriters)
+      );
       if (isUnknown || await isReadOnly(root)) return singles.change(changes);
-      return inBatches(changes, bytesOfChange, (some) => change(root, some), singles.change);
+      const together = (some: InodeChange[]) => change(root, some, seesWriters);
+      return inBatches(changes, bytesOfChange, together, singles.change);
     },
   };
 }
@@ -229,22 +245,36 @@ async function read(root: Descriptor, files: FileVersion[]): Promise<(Uint8Array
   return files.map(({ size }) => out.bytes(size)).map((data, i) => errors[i] ?? data);
 }
 
+async function readWriterMaps(root: Descriptor, groups: readonly number[]): Promise<Uint8Array[]> {
+  const { length } = groups, input = writer(length * REQUEST_BYTES);
+  for (const group of groups) input.u64(group);
+  const { out } = await call(root, IOC_READ_WRITER_MAPS, length, input, length * MAP_BYTES);
+  return groups.map(() => out.bytes(MAP_BYTES));
+}
+
 /** At most. */
-function bytesOfChange({ stage, set = [], remove = [] }: InodeChange): number {
+function bytesOfChange({ range, stage, set = [], remove = [] }: InodeChange): number {
   const bytesOf = (name: string, value = "") =>
     HIDDEN.test(name) ? 8 + 3 * (name.length + value.length) : Infinity;
-  let bytes = REQUEST_BYTES + (stage === undefined ? 0 : 12 + stage.data.length);
+  let bytes = REQUEST_BYTES + (range ? 16 : 0) + (stage === undefined ? 0 : 12 + stage.data.length);
   for (const [name, value] of set) bytes += bytesOf(name, value);
   for (const name of remove) bytes += bytesOf(name);
   return bytes;
 }
 
-async function change(root: Descriptor, changes: InodeChange[]): Promise<(FsError | null)[]> {
+async function change(
+  root: Descriptor,
+  changes: InodeChange[],
+  seesWriters: boolean,
+): Promise<(FsError | null)[]> {
   const input = writer(changes.reduce((sum, one) => sum + bytesOfChange(one), 0));
-  for (const { ino, release, stage, freeBehindEnd, set = [], remove = [] } of changes) {
+  for (const one of changes) {
+    const { ino, release, range, stage, freeBehindEnd, set = [], remove = [] } = one;
     const flags = (release === undefined ? 0 : RELEASES) | (stage === undefined ? 0 : STAGES) |
-      (freeBehindEnd ? FREES_BEHIND_END : 0);
+      (freeBehindEnd ? FREES_BEHIND_END : 0) | (range ? RANGED : 0) |
+      (one.sparesWriters && seesWriters ? SPARES_WRITERS : 0);
     input.u64(ino).u32(flags).big(release ?? 0n);
+    if (range) input.u64(range.offset).u64(range.length);
     if (stage !== undefined) input.big(stage.dataVersion).bytes(stage.data);
     input.u32(set.length);
     for (const [name, value] of set) input.text(name).text(value);

@@ -78,6 +78,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
   readonly canFreeBehindEnd: boolean;
   readonly readWhole: Volume["readWhole"];
   readonly change: Volume["change"];
+  readonly openForWriting: Volume["openForWriting"];
   readonly lookupAll: Volume["lookupAll"];
   readonly make: Volume["make"];
   readonly finishDirectory: Volume["finishDirectory"];
@@ -100,6 +101,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     this.canFreeBehindEnd = calls.canFreeBehindEnd;
     this.readWhole = calls.readWhole;
     this.change = calls.change;
+    this.openForWriting = calls.openForWriting;
     this.lookupAll = making?.lookupAll ?? ((links) => each(links, 1, (link) => this.lookup(link)));
     this.make = making?.make ?? ((inodes) => Promise.resolve(inodes.map(() => null)));
     this.finishDirectory = making?.finishDirectory ?? (() => Promise.resolve(false));

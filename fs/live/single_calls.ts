@@ -53,7 +53,7 @@ const exact = ({ sec, nsec }: Time): ExactTime => ({ sec: BigInt.asUintN(64, Big
 
 export type InodeCalls = Pick<
   Volume,
-  "describe" | "measure" | "readWhole" | "change" | "canFreeBehindEnd"
+  "describe" | "measure" | "readWhole" | "change" | "canFreeBehindEnd" | "openForWriting"
 >;
 
 export async function each<T, R>(
@@ -82,6 +82,8 @@ export const singleCalls = (inodes: InodeOpener, formatVersion: number): InodeCa
       return { ...info, allocation: await allocationOf(inodes, info) };
     }),
   canFreeBehindEnd: false,
+  // The reference has no call that tells.
+  openForWriting: () => Promise.resolve(new Set()),
   readWhole: (files) => each(files, WIDTH, (file) => readWhole(inodes, file)),
   // In order: no change becomes durable before an earlier one.
   change: (changes) => each(changes, 1, (one) => change(inodes, one)),
@@ -158,7 +160,7 @@ async function readWhole(
 
 async function change(
   inodes: InodeOpener,
-  { ino, release, stage, freeBehindEnd, set = [], remove = [] }: InodeChange,
+  { ino, release, range, stage, freeBehindEnd, set = [], remove = [] }: InodeChange,
 ): Promise<null> {
   await using found = await inodes.locate(ino);
   if (release !== undefined) {
@@ -166,7 +168,7 @@ async function change(
       throw new FsError(EINVAL, `inode ${ino} is no file`);
     }
     await using file = await found.file.reopen(O_WRONLY);
-    await file.release({ dataVersion: release });
+    await file.release({ dataVersion: release, ...range });
     // Releasing no bytes checks nothing.
     if ((await file.statMore()).dataVersion !== release) {
       throw new FsError(ESTALE, `the contents of inode ${ino} have changed`);

@@ -87,8 +87,15 @@ export type FileVersion = Pick<InodeInfo, "ino" | "dataVersion" | "size">;
 /** Steps that are taken in the order of these fields, up to the first that fails. */
 export interface InodeChange {
   readonly ino: number;
+  /**
+   * EBUSY if `Volume.openForWriting` would find the file. No open comes between that check and the
+   * freeing of a block.
+   */
+  readonly sparesWriters?: boolean;
   /** Releases all of the file, if this is its version after stores to mappings were written out. */
   readonly release?: bigint;
+  /** Limits that release to these whole blocks. */
+  readonly range?: Range;
   /** Stages all of a small file, as `VolumeFile.stage` does. */
   readonly stage?: { readonly dataVersion: bigint; readonly data: Uint8Array };
   /** Frees the blocks behind the file's end. EOPNOTSUPP unless the volume `canFreeBehindEnd`. */
@@ -261,6 +268,13 @@ export interface Volume {
 
   open(ino: number): Promise<VolumeFile>;
   scratchFile(dir: number): Promise<ScratchFile>;
+
+  /**
+   * The files that are open or mapped for writing on any node; with `among`, only those of them. It waits
+   * until a dead node is fenced. Mounts of the reference, and of 0.3 or earlier, neither tell of such files
+   * nor find any.
+   */
+  openForWriting(among?: readonly number[]): Promise<Set<number>>;
 
   /** What programs on this node wait for. */
   waiters(): Promise<DataWaiter[]>;

@@ -320,7 +320,8 @@ async function writeRest(
     let result = await first;
     for (;;) {
       if (result instanceof OfflineWait || result instanceof SpaceWait) {
-        if (progress.done === 0) return result;
+        // The kernel takes a short write-out for a whole one, so that starts over.
+        if (progress.done === 0 || rq.pageWrite) return result;
         break; // Released under us between two pieces: what was written counts.
       }
       if (result === TRUNCATE_FIRST) await finishTruncate(fs, rq.ino);
@@ -328,7 +329,7 @@ async function writeRest(
       result = await piece();
     }
   } catch (e) {
-    if (progress.done === 0 || rq.deferred !== undefined) throw e;
+    if (progress.done === 0 || rq.pageWrite || rq.deferred !== undefined) throw e;
   }
   return progress.done;
 }

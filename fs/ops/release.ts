@@ -36,7 +36,11 @@ export interface BlockRange {
   readonly last: number;
   readonly dataVersion: bigint;
   readonly caller: Caller;
+  /** Each step of a release fails with EBUSY if the file is open for writing on any mount. */
+  readonly sparesWriters?: boolean;
 }
+
+type Freeing = Pick<BlockRange, "ino" | "caller" | "sparesWriters">;
 
 /** Where a step stopped: the block to go on at, or what is to be done instead. */
 type Step = number | "done" | "finish truncate";
@@ -54,14 +58,15 @@ export async function release(fs: Fs, range: BlockRange): Promise<void> {
 }
 
 /** Frees the blocks behind the end that the file has at each step. EINVAL for what is no file. */
-export async function freeBehindEnd(fs: Fs, ino: number, caller: Caller): Promise<void> {
+export async function freeBehindEnd(fs: Fs, file: Freeing): Promise<void> {
+  const { ino } = file;
   await fs.claims.withExclusive(
     ino,
     () =>
-      inSteps(fs, { ino, first: 0, caller }, (op, fs, _, from) => {
+      inSteps(fs, { ...file, first: 0 }, (op, fs, _, from) => {
         const h = getInode(op, fs, ino, LOCK_WRITE);
         if (!h.isReg) throw errnoError(EINVAL);
-        return h.inode.isTruncating ? "finish truncate" : behindEndStep(op, fs, h, from);
+        return h.inode.isTruncating ? "finish truncate" : behindEndStep(op, fs, h, from, file);
       }),
   );
 }
@@ -99,6 +104,7 @@ function getVersion(op: Op, fs: Fs, range: BlockRange): InodeHandle {
 function releaseStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   const h = getVersion(op, fs, range);
   if (h.inode.isTruncating) return "finish truncate";
+  if (range.sparesWriters) fs.writers.requireNone(op, h.lock, h.ino);
   // Unlike the reference, we make nothing offline behind the end: it could never be staged, and
   // readers of the last bytes would wait for ever.
   const end = blocksOf(h.inode.size);
@@ -111,14 +117,16 @@ function releaseStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
 function releaseRestStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   const h = getVersion(op, fs, range);
   const { size, onlineBlocks } = h.inode;
-  return onlineBlocks > 0 || size === 0 ? "done" : behindEndStep(op, fs, h, from);
+  return onlineBlocks > 0 || size === 0 ? "done" : behindEndStep(op, fs, h, from, range);
 }
 
-function behindEndStep(op: Op, fs: Fs, h: InodeHandle, from: number): Step {
+function behindEndStep(op: Op, fs: Fs, h: InodeHandle, from: number, file: Freeing): Step {
   const first = Math.max(from, blocksOf(h.inode.size));
   if (first > MAX_BLOCK) return "done";
   const extents = new FileExtents(op, fs, h, first, first + 1);
-  return extents.next(first) === null ? "done" : removeStep(op, fs, h, first, MAX_BLOCK, false);
+  if (extents.next(first) === null) return "done";
+  if (file.sparesWriters) fs.writers.requireNone(op, h.lock, h.ino);
+  return removeStep(op, fs, h, first, MAX_BLOCK, false);
 }
 
 /** Up to eight extents of [from, last] from the front become offline or holes. */

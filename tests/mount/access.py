@@ -160,6 +160,7 @@ OURS = {
     "READ_FILES": lambda: ioctl(0x4020E882, fd=reading(top)),
     "CHANGE_INODES": lambda: ioctl(0x4020E883, fd=reading(top)),
     "LOOKUP_NAMES": lambda: ioctl(0x4020E884, fd=reading(top)),
+    "READ_WRITER_MAPS": lambda: ioctl(0x4020E887, fd=reading(top)),
     "MAKE_INODES": lambda: ioctl(0x4020E885, fd=reading(top)),
     "FINISH_DIRECTORIES": lambda: ioctl(0x4020E886, fd=reading(top)),
 }

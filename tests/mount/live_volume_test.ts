@@ -544,7 +544,8 @@ def removal(name): return struct.pack("<QIQIII", 1, 0, 0, 0, 1, len(name)) + nam
 good = {0x4020e881: struct.pack("<QIQQ", 1, 1, 0, 0), 0x4020e882: struct.pack("<QQI", 1, 0, 0),
         0x4020e883: removal(b"scoutfs.hide.a"), 0x4020e884: struct.pack("<QI", 1, 1) + b"n",
         0x4020e885: struct.pack("<QIcII", 1, 1, b"n", 0, 0o100600) + bytes(92),
-        0x4020e886: struct.pack("<QI14sI", 1, 14, b"scoutfs.hide.a", 0o40700) + bytes(64)}
+        0x4020e886: struct.pack("<QI14sI", 1, 14, b"scoutfs.hide.a", 0o40700) + bytes(64),
+        0x4020e887: struct.pack("<Q", 1 << 48)}
 print(*(call(*one) for one in good.items()))
 if sys.argv[1:]:
     for c, data in good.items():
@@ -563,15 +564,15 @@ mountTest(
     await Deno.writeTextFile(`${v.dir}/raw.py`, RAW);
     assert.equal(
       await v.sh("mkdir d; python3 ../raw.py all"),
-      `1 1 1 1 1 1\n${"EINVAL\n".repeat(6)}EPERM EPERM EPERM EPERM EPERM EPERM\n`,
+      `1 1 1 1 1 1 1\n${"EINVAL\n".repeat(7)}EPERM EPERM EPERM EPERM EPERM EPERM EPERM\n`,
     );
     assert.equal(
       await v.sh("setpriv --bounding-set=-sys_admin python3 ../raw.py"),
-      "EPERM EPERM EPERM EPERM EPERM EPERM\n",
+      "EPERM EPERM EPERM EPERM EPERM EPERM EPERM\n",
     );
     assert.equal(
       await v.sh(`mount -i -o remount,ro ${v.mnt}; python3 ../raw.py`),
-      "1 1 EROFS 1 EROFS EROFS\n",
+      "1 1 EROFS 1 EROFS EROFS 1\n",
     );
   },
 );

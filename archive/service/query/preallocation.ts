@@ -2,12 +2,13 @@
  * Takes back blocks that are allocated and hold no data. The tree index finds their files, since no
  * queue has those that are online without a copy, or have no online data.
  *
- * Invariant: space before a file's end goes only by a release, with all of its conditions. A program may
- * have mapped that part, and would lose its stores on a full device.
+ * Invariants:
+ * - A file that is open for writing keeps all of its space.
+ * - Space before a file's end goes only by a release, with all of its conditions.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
-import { ENOENT } from "../../../format/errno.ts";
+import { EBUSY, ENOENT } from "../../../format/errno.ts";
 import type { Agent } from "../../transfer/agent.ts";
 import { type Subject, survey, type Tell, unreadableOutcome } from "../../stored/copies/survey.ts";
 import { releaseBatch } from "../../transfer/space/release.ts";
@@ -40,13 +41,16 @@ async function freeBehindEnds(
   let freed = 0;
   for (const batch of batches) {
     signal.throwIfAborted();
-    const files = firstOf(batch, enough - freed);
-    if (files.length === 0) break;
-    const errors = await volume.change(files.map(({ ino }) => ({ ino, freeBehindEnd: true })));
+    if (freed >= enough) break;
+    const open = await volume.openForWriting(batch.map(({ ino }) => ino));
+    const files = firstOf(batch.filter(({ ino }) => !open.has(ino)), enough - freed);
+    const errors = await volume.change(
+      files.map(({ ino }) => ({ ino, sparesWriters: true, freeBehindEnd: true })),
+    );
     for (const [i, error] of errors.entries()) {
       const { ino, behindEnd } = files[i];
       if (error === null) freed += behindEnd;
-      else if (error.errno !== ENOENT) {
+      else if (error.errno !== ENOENT && error.errno !== EBUSY) {
         monitor.logFailure("release", unreadableOutcome({ ino, error }));
       }
     }
@@ -90,7 +94,7 @@ async function releaseUnwritten(agent: Agent, tree: TreeIndex, until: number, en
 /**
  * For a data device that releasing leaves above its upper watermark: takes preallocated space from files
  * that have settled, down to the lower one. What nobody has asked for goes first. `isUrgent`: writers
- * would get ENOSPC, so the space behind the ends of all files goes. A user can keep hers from settling.
+ * would get ENOSPC, so the space behind the ends of closed files goes even if they have not settled.
  */
 export async function freePreallocated(agent: Agent, isUrgent = false): Promise<void> {
   const { volume, policy, clock, monitor } = agent, { total, free } = await volume.dataSpace();

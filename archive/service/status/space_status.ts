@@ -1,6 +1,6 @@
 /**
  * What holds the data device, by kind and by owner. The totals come from the tree index. Only the files
- * whose rule or pin the index cannot know are looked at, and no more of them than `status` visits.
+ * whose rule, pin or writer the index cannot know are looked at, and no more of them than `status` visits.
  *
  * Invariant: each block counts once. What no file explains is `otherBytes`.
  */
@@ -42,9 +42,9 @@ export interface SpaceStatus {
   readonly isPartial: boolean;
 }
 
-/** Inodes for which the index has the wrong holder, if it has the one that is named here. */
+/** Inodes for which the index has the wrong holder, if it has one of those in `from`. */
 interface Correction {
-  readonly from: Holder;
+  readonly from: readonly Holder[];
   readonly to: Holder;
   readonly inos: readonly number[];
   readonly isPartial: boolean;
@@ -65,7 +65,7 @@ async function wantingCopies(archive: Archive, cursor: Position): Promise<Correc
     });
     isPartial ||= isCut;
   }
-  return { from: "no_copies", to: "uncopied", inos: [...inos], isPartial };
+  return { from: ["no_copies"], to: "uncopied", inos: [...inos], isPartial };
 }
 
 async function pinnedInQueue(archive: Archive): Promise<Correction> {
@@ -81,10 +81,16 @@ async function pinnedInQueue(archive: Archive): Promise<Correction> {
     }
     if ((seen += entries.length) >= MAX_COUNTED) break;
   }
-  return { from: "copied", to: "pinned", inos: [...inos], isPartial: seen >= MAX_COUNTED };
+  return { from: ["copied"], to: "pinned", inos: [...inos], isPartial: seen >= MAX_COUNTED };
 }
 
-/** All of one moment. */
+async function openForWriting({ volume }: Archive): Promise<Correction> {
+  const from = HOLDERS.filter((holder) => holder !== "unlinked");
+  const inos = [...await volume.openForWriting()];
+  return { from, to: "open_for_writing", inos, isPartial: false };
+}
+
+/** All of one moment. The first correction of a file counts. */
 async function holdersIn(tree: TreeIndex, home: number, corrections: readonly Correction[]) {
   using snapshot = new DisposableStack();
   tree.db.beginSnapshot();
@@ -103,7 +109,7 @@ async function holdersIn(tree: TreeIndex, home: number, corrections: readonly Co
   });
   for (const { from, to, inos } of corrections) {
     for (const [entry] of tree.entriesOf(inos).values()) {
-      if (HOLDERS[entry.holder] === from) move(entry, to);
+      if (from.includes(HOLDERS[entry.holder])) move(entry, to);
     }
   }
   return totals;
@@ -131,7 +137,11 @@ export async function spaceStatus(
   const cursor = await copyCursor(archive);
   return await withTree(archive, async (tree) => {
     const { total, free } = await archive.volume.dataSpace();
-    const corrections = [await wantingCopies(archive, cursor), await pinnedInQueue(archive)];
+    const corrections = [
+      await openForWriting(archive),
+      await wantingCopies(archive, cursor),
+      await pinnedInQueue(archive),
+    ];
     const kinds = kindsOf(await holdersIn(tree, archive.home.ino, corrections));
     return {
       asOf: tree.state.asOf!,

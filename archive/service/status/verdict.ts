@@ -171,6 +171,12 @@ export const REASONS: readonly Reason[] = [
       ),
   },
   {
+    id: "writes_lost",
+    level: "warning",
+    text: ({ lostWrites: { named, isPartial } }) =>
+      (named.length > 0 || isPartial) && "data that programs wrote is lost: run `scoutfs status`",
+  },
+  {
     id: "target_failing",
     level: "warning",
     text: ({ targets }) =>

@@ -1,6 +1,7 @@
 /** For `status`: when each medium was read, and which files have too few good copies or damage. */
 
 import { type Problem, problem } from "../../base/job_result.ts";
+import { NO_LOST_WRITES } from "../../../format/damage_record.ts";
 import type { Copies } from "./copies.ts";
 import { dependentsOf } from "./stamped_files.ts";
 import { MAX_COUNTED, MAX_NAMED, nameOf, survey } from "./survey.ts";
@@ -60,6 +61,8 @@ export interface Health {
   readonly dropped: { files: number; named: readonly string[]; isPartial: boolean };
   /** Whether the volume has known damage; null: its record of that cannot be read now. */
   readonly isVolumeDamaged: boolean | null;
+  /** Files that lack data which a program believes it has written. `isPartial`: there are more. */
+  readonly lostWrites: { named: string[]; isPartial: boolean };
   /** Why reclaiming does not believe the clock. */
   readonly clockProblem: string | null;
   /** A line for each target on which a kept point was found unreadable. */
@@ -129,6 +132,12 @@ export async function watchDamagedFiles(archive: Archive): Promise<Problem[]> {
   return [problem(DAMAGE_ALERT, "file", `${what}: ${REPAIR_ADVICE}`)];
 }
 
+async function namedLostWrites(archive: Archive, { files, isPartial } = NO_LOST_WRITES) {
+  const found = files.length === 0 ? [] : (await survey(archive, files)).files;
+  const names = new Map(found.map((file) => [file.info.ino, nameOf(file)]));
+  return { named: files.map(({ ino }) => names.get(ino) ?? `inode ${ino}`), isPartial };
+}
+
 /** `weak`: the kinds of records that are so by `isWeak`. */
 export async function healthOf(copies: Copies, media: Medium[], weak: Kind[]): Promise<Health> {
   const { archive } = copies, damage = await archive.volume.damage().catch(survivable);
@@ -147,6 +156,7 @@ export async function healthOf(copies: Copies, media: Medium[], weak: Kind[]): P
     isRestoreDue: await isRestoreDue(archive),
     dropped: { files, named, isPartial: unseen !== null },
     isVolumeDamaged: isKnown ? (damage?.findings.length ?? 0) > 0 : null,
+    lostWrites: await namedLostWrites(archive, isKnown ? damage?.lostWrites : undefined),
     clockProblem: await clockJump(archive, archive.clock.now()),
   };
 }

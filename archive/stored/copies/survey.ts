@@ -44,6 +44,8 @@ export interface Outcome {
   readonly reason: string | null;
   /** Of `later`: nothing is wrong, a cold pack was asked for. */
   readonly isThawing?: boolean;
+  /** Of `excluded`: a program has the file open or mapped for writing. */
+  readonly isOpenForWriting?: boolean;
 }
 
 export type Tell = (outcome: Outcome) => void;

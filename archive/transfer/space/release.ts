@@ -5,10 +5,12 @@
  * - A release needs a committed stamp of the present version, and every copy that the rule asks for
  *   now, at least one, verified and still there on a target that is ours. No force changes that.
  * - Unless it is forced, it also needs a rule that allows it, and to know that no pin covers the file.
+ * - Unless it is forced, it spares a file that is open for writing. The volume checks that as it releases;
+ *   asking beforehand only saves work, and tells what could be freed.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
-import { EAGAIN, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
+import { EAGAIN, EBUSY, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeChange, Position, Range, Volume } from "../../../fs/live/volume.ts";
@@ -19,7 +21,7 @@ import { type Agent, renewedAgent } from "../agent.ts";
 import { endOf } from "../../stored/pack/sparse_map.ts";
 import { timeText } from "../../base/policy/times.ts";
 import { isDamaged, REPAIR_ADVICE } from "../../stored/state/damage.ts";
-import { changeAll, describeOne, millisecondsOf } from "../../stored/state/inodes.ts";
+import { changeAll, changeOne, describeOne, millisecondsOf } from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
 import {
   HELD_NAMES,
@@ -110,6 +112,19 @@ function wishToKeep({ zone }: Agent, file: Subject, pins: Pins): Outcome | null 
   return outcome(file, "excluded", "its rule has release = false (see --force)");
 }
 
+const openAmong = ({ volume }: Agent, files: readonly Subject[]): Promise<Set<number>> =>
+  volume.openForWriting(files.flatMap((file) => spaceOf(file) > 0 ? file.info.ino : []));
+
+async function withoutWriters(agent: Agent, files: readonly Subject[]): Promise<Subject[]> {
+  const open = await openAmong(agent, files);
+  return files.filter(({ info }) => !open.has(info.ino));
+}
+
+const leftToWriter = (file: Subject): Outcome => ({
+  ...outcome(file, "excluded", "it is open for writing (see --force)"),
+  isOpenForWriting: true,
+});
+
 /** As if its rule kept none of it online. */
 const forced = (file: Subject): Subject => (
   { ...file, verdict: file.verdict && { ...file.verdict, keepOnline: 0 } }
@@ -137,15 +152,19 @@ export async function releaseBatch(
 ): Promise<number> {
   const proofs = new Proofs(agent, await Copies.of(agent), dryRun), chosen: Subject[] = [];
   const pinsOf = await pinsOfFiles(agent, files);
+  const sparesWriters = !force, open = await openAmong(agent, sparesWriters ? files : []);
   let bytes = 0;
   for (const file of force ? files.map(forced) : files) {
     if (bytes >= enough) break;
     const wish = force ? null : wishToKeep(agent, file, pinsOf(file));
-    const obstacle = wish ?? await obstacleOf(proofs, file);
+    const obstacle = wish ??
+      (open.has(file.info.ino) ? leftToWriter(file) : await obstacleOf(proofs, file));
     if (obstacle !== null) tell(obstacle);
     else bytes += spaceOf(chosen[chosen.length] = file);
   }
-  const failures = dryRun || chosen.length === 0 ? [] : await release(agent, chosen, pinsOf);
+  const failures = dryRun || chosen.length === 0
+    ? []
+    : await release(agent, chosen, pinsOf, sparesWriters);
   chosen.forEach((file, i) => {
     const failure = failures[i];
     if (!failure) {
@@ -154,6 +173,7 @@ export async function releaseBatch(
     }
     bytes -= spaceOf(file);
     if (failure.errno === ESTALE) tell(outcome(file, "later", "it is being changed"));
+    else if (failure.errno === EBUSY) tell(leftToWriter(file));
     else if (failure.errno !== ENOENT) tell(outcome(file, "failed", failure.message));
   });
   countFreed(agent, bytes);
@@ -170,23 +190,28 @@ async function release(
   { volume }: Agent,
   files: readonly Subject[],
   pinsOf: (file: Subject) => Pins,
+  sparesWriters: boolean,
 ): Promise<(FsError | null)[]> {
   const headed = new Map<Subject, FsError | null>();
   await inFlight(FILES_AT_ONCE, files.filter((file) => headOf(file).length > 0), async (file) => {
-    const failure = await releaseExcept(volume, file, [headOf(file)]).then(() => null, survivable);
+    const failure = await releaseExcept(volume, file, [headOf(file)], sparesWriters)
+      .then(() => null, survivable);
     headed.set(file, failure);
   });
   const changed = await volume.change(files.map((file) => {
     const { ino, dataVersion } = file.info, remove = RELEASABLE.entriesOf(file.info);
     if (headed.get(file)) return { ino };
     // The volume does that by itself only for a file that has no online block left.
-    if (headed.has(file)) return { ino, remove, freeBehindEnd: volume.canFreeBehindEnd };
+    if (headed.has(file)) {
+      return { ino, sparesWriters, remove, freeBehindEnd: volume.canFreeBehindEnd };
+    }
     // The keeper would stage a pinned file again at once.
     const pins = pinsOf(file);
     const ids = pins instanceof FsError ? [] : pins.flatMap(({ id, isHold }) => isHold ? [] : id);
     // A pin that the file has left must stage it again if it comes back.
     if (isUnpinned(pins) && HELD.has(file.info)) remove.push(...HELD_NAMES);
-    return { ino, release: dataVersion, set: ids.length > 0 ? heldEntries(ids) : [], remove };
+    const set = ids.length > 0 ? heldEntries(ids) : [];
+    return { ino, sparesWriters, release: dataVersion, set, remove };
   }));
   const failures = files.map((file, i) => headed.get(file) ?? changed[i]);
   await volume.sync();
@@ -198,18 +223,32 @@ async function release(
   );
 }
 
-/** `kept` is sorted. ESTALE: the file has changed. */
-async function releaseExcept(volume: Volume, { info }: Subject, kept: readonly Range[]) {
+/** `kept` is sorted. ESTALE: the file has changed. EBUSY: see `InodeChange.sparesWriters`. */
+async function releaseExcept(
+  volume: Volume,
+  { info }: Subject,
+  kept: readonly Range[],
+  sparesWriters: boolean,
+) {
   await using open = await volume.open(info.ino);
   if (await open.version() !== info.dataVersion) throw new FsError(ESTALE, "it was changed");
   for (const range of without([blocksOf({ offset: 0, bytes: info.size })], kept)) {
-    await open.release(info.dataVersion, range);
+    await changeOne(volume, { ino: info.ino, sparesWriters, release: info.dataVersion, range });
   }
 }
 
-/** Whether its rule or a pin keeps the watermarks from releasing the file. */
+/**
+ * A write waits until all of its file is online. So a program that has opened a file larger than the
+ * device for writing can only read it, and only if its parts make room for each other.
+ */
+async function canBeWritten({ volume }: Agent, { info }: Subject): Promise<boolean> {
+  return (info.onlineBlocks + info.offlineBlocks) * SM_SIZE <= (await volume.dataSpace()).total;
+}
+
+/** Whether its rule, a pin or a writer keeps the parts of the file from being released. */
 export async function isKeptOnline(agent: Agent, file: Subject): Promise<boolean> {
   if (file.verdict?.release === false || file.verdict?.copies.length === 0) return true;
+  if ((await openAmong(agent, [file])).size > 0 && await canBeWritten(agent, file)) return true;
   return !isUnpinned((await pinsOfFiles(agent, [file]))(file));
 }
 
@@ -223,7 +262,8 @@ export async function releaseAround(agent: Agent, file: Subject, kept: Range): P
   if (await obstacleOf(new Proofs(agent, await Copies.of(agent)), file) !== null) return false;
   const head = headOf(file), offset = Math.max(kept.offset, head.length);
   const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];
-  await releaseExcept(volume, file, [head, ...rest]);
+  await releaseExcept(volume, file, [head, ...rest], await canBeWritten(agent, file))
+    .catch(nullFor(EBUSY));
   await volume.sync();
   const freed = info.onlineBlocks - (await describeOne(volume, info.ino)).onlineBlocks;
   countFreed(agent, Math.max(0, freed) * SM_SIZE);
@@ -303,7 +343,8 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
   let bytes = 0;
   for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
     const copies = await Copies.of(agent);
-    const { files } = await survey(agent, entries), pinsOf = await pinsOfFiles(agent, files);
+    const files = await withoutWriters(agent, (await survey(agent, entries)).files);
+    const pinsOf = await pinsOfFiles(agent, files);
     for (const file of files) {
       const { info, verdict, stamp } = file;
       if (!isForReleasing(file) || !verdict || !stamp || agent.staging.has(info.ino)) continue;
@@ -318,7 +359,7 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
 
 /**
  * What these files free, now or once they are copied and their targets answer, counted until it is more
- * than `enough`. One that has changed after `seq` does not count: it is still being written.
+ * than `enough`. One that has changed after `seq` does not count, nor one that is open for writing.
  */
 export async function freeableBytes(
   agent: Agent,
@@ -333,7 +374,7 @@ export async function freeableBytes(
   for (const walk of walks) {
     for await (const entries of walk) {
       for (const batch of batchesOf(entries, SEARCH_BATCH)) {
-        const files = (await survey(agent, batch)).files.filter(mayGo);
+        const files = await withoutWriters(agent, (await survey(agent, batch)).files.filter(mayGo));
         const pinsOf = await pinsOfFiles(agent, files);
         for (const file of files) {
           const pins = pinsOf(file), mayBeUnpinned = pins instanceof FsError || pins.length === 0;

@@ -295,3 +295,16 @@ Deno.test("chunks whose checksums arrive late and in any order are staged only i
   file.reads();
   assert.ok(mostUnderWay > 1 && mostUnderWay <= 4, `${mostUnderWay} chunks at once`);
 });
+
+Deno.test("no part of a file goes under its writer, unless it is too large to be written", async () => {
+  const { rig, file } = await released(["a"], { keepOnline: BLOCK }), { disk } = rig;
+  await rig.stage();
+  rig.before(/^release$/, () => disk.writers.add(new Set([file.ino])));
+  for (const dryRun of [false, true]) {
+    assert.equal(await rig.release({ dryRun }), "f excluded: it is open for writing (see --force)");
+  }
+  file.reads();
+  assert.equal(await rig.release({ force: true }), "f done");
+  disk.capacity = 50 * CHUNK;
+  await rig.whileServing(async () => assert.equal(await readAll(rig, file), 0));
+});

@@ -438,3 +438,20 @@ for (const where of ["the keeper's", "another"]) {
     assert.ok(repaired() < OFFLINE / 4, `the reader has waited for ${repaired()} old packs`);
   });
 }
+
+crowdTest(
+  "idle open files that fill the device bring ENOSPC soon, and room once closed",
+  {},
+  async (crowd, rig) => {
+    const held = rig.file("held", DEVICE - 12 * FILE), other = new WritingNode(rig, "other");
+    other.open.add(held.ino);
+    await rig.copy();
+    const began = rig.now;
+    await assert.rejects(crowd.save(undefined, 20 * FILE), { errno: ENOSPC });
+    assert.ok(rig.now - began < 20_000, `after ${rig.now - began} ms`);
+    held.reads();
+    other.crash();
+    await crowd.until(held.isOffline);
+    await crowd.save(undefined, 20 * FILE);
+  },
+);

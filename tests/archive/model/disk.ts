@@ -73,6 +73,8 @@ export class ModelDisk {
   readonly failed: number[] = [];
   /** Files that a program has open. They outlast their last name, until `close`. */
   readonly opened = new Set<number>();
+  /** For each node, the files that its programs have open or mapped for writing. */
+  readonly writers = new Set<Set<number>>();
   /** As `SCOPE.INO.BYTE`. */
   readonly locks = new Set<string>();
   /** Called with what each commit makes durable. */
@@ -96,6 +98,10 @@ export class ModelDisk {
     return this.nodes.values().reduce((n, node) => n + allocatedBytes(node), 0);
   }
 
+  get openForWriting(): Set<number> {
+    return new Set(this.writers.values().flatMap((files) => files));
+  }
+
   commit(): void {
     if (this.#before.size === 0) return;
     this.onCommit([...this.#before.keys()].flatMap((ino) => this.nodes.get(ino) ?? []));
@@ -112,6 +118,7 @@ export class ModelDisk {
     this.waiting.clear();
     this.reading.clear();
     this.locks.clear();
+    for (const files of this.writers) files.clear();
     this.seq++;
     this.life++;
   }

@@ -3,7 +3,16 @@
  * before each one the world can move, or end.
  */
 
-import { EEXIST, EINVAL, ENOENT, ENOTCONN, EPERM, ESTALE, ETXTBSY } from "../../../format/errno.ts";
+import {
+  EBUSY,
+  EEXIST,
+  EINVAL,
+  ENOENT,
+  ENOTCONN,
+  EPERM,
+  ESTALE,
+  ETXTBSY,
+} from "../../../format/errno.ts";
 import { MAX_MADE_XATTRS } from "../../../format/ioctl_batch.ts";
 import { S_IFMT } from "../../../format/linux.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
@@ -134,10 +143,16 @@ function fileOf(disk: ModelDisk, call: Call, ino: number): VolumeFile {
 async function change(
   disk: ModelDisk,
   call: Call,
-  { ino, release, stage, freeBehindEnd, set, remove }: InodeChange,
+  { ino, sparesWriters, release, range, stage, freeBehindEnd, set, remove }: InodeChange,
 ) {
-  if (release !== undefined) {
-    await call("release", () => {
+  const freeing: Call = (what, act) =>
+    call(what, () => {
+      if (sparesWriters && disk.openForWriting.has(ino)) throw errnoError(EBUSY);
+      return act();
+    });
+  if (release !== undefined && range) await fileOf(disk, freeing, ino).release(release, range);
+  else if (release !== undefined) {
+    await freeing("release", () => {
       for (const nr of ofVersion(disk, ino, release).blocks.keys()) {
         disk.edit(ino).blocks.set(nr, OFFLINE);
       }
@@ -146,7 +161,7 @@ async function change(
     });
   }
   if (stage) await fileOf(disk, call, ino).stage(stage.dataVersion, 0, stage.data);
-  if (freeBehindEnd) await call("freeBehindEnd", () => disk.edit(ino).behindEnd = 0);
+  if (freeBehindEnd) await freeing("freeBehindEnd", () => disk.edit(ino).behindEnd = 0);
   const xattrs = (name: string) => {
     disk.requireMetaRoom();
     return (name.startsWith("user.") ? disk.editUnretained(ino) : disk.edit(ino)).xattrs;
@@ -360,6 +375,11 @@ export function modelVolume(
           [Symbol.asyncDispose]: async () => {},
         };
       }),
+    async openForWriting(among) {
+      if (among?.length === 0) return new Set();
+      const all = await call("openForWriting", () => disk.openForWriting);
+      return among ? all.intersection(new Set(among)) : all;
+    },
     waiters: () =>
       call("waiters", () => {
         for (const ino of waiting) {

@@ -32,6 +32,7 @@ function timersOf(site: Site): Timers {
 export class WritingNode {
   readonly throttle: WriteThrottle;
   readonly waiters: DataWaiters;
+  /** The files that are open or mapped for writing here. */
   readonly open = new Set<number>();
   #taken = 0;
   #requests = 0;
@@ -65,6 +66,7 @@ export class WritingNode {
         }),
       isOpen: (ino) => this.open.has(ino),
     };
+    disk.writers.add(this.open);
     this.waiters = new DataWaiters(clock);
     this.throttle = new WriteThrottle(source, this.waiters);
     this.throttle.start();

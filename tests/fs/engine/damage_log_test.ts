@@ -11,6 +11,7 @@ import {
   encodeDamage,
   NO_DAMAGE,
   withDamage,
+  withLostWrites,
 } from "../../../format/damage_record.ts";
 import { EIO, ENODATA } from "../../../format/errno.ts";
 import { extentKey, inodeKey } from "../../../format/items.ts";
@@ -177,4 +178,17 @@ Deno.test("the record always fits its block, and is of one volume; a torn one co
   assert.deepEqual([decodeDamage(block, 7n), decodeDamage(block, 8n)], [record, NO_DAMAGE]);
   block[3000] ^= 1;
   assert.match(decodeDamage(block, 7n).findings[0].text, /damaged itself/);
+});
+
+Deno.test("lost writes outlast a check, and a full record says that it lacks some", () => {
+  const host = "h".repeat(64), block = new Uint8Array(SM_SIZE);
+  const files = Array.from({ length: 99 }, (_, ino) => ({ ino, host, at: 1, name: host + host }));
+  const findings = [{ kind: "data", text: "unreadable", host, at: 1 } as const];
+  for (const before of [NO_DAMAGE, withDamage(NO_DAMAGE, { findings, files })]) {
+    const record = withLostWrites(before, { files, isPartial: false });
+    assert.equal(record.lostWrites?.isPartial, true);
+    encodeDamage(block, 7n, record);
+    const checked = afterCheck(decodeDamage(block, 7n), { ...NO_DAMAGE, serial: record.serial });
+    assert.deepEqual([checked.findings, checked.lostWrites], [[], record.lostWrites]);
+  }
 });

@@ -411,6 +411,8 @@ Deno.test("a deferred write that fails is logged, and reported once by fsync and
     await m.fs.sync(whose);
   }
   assert.match(m.log.join(), /failed after it was answered/);
+  cluster.data.clearFaults();
+  assert.deepEqual((await m.fs.damage.read()).lostWrites?.files.map((file) => file.ino), [ino]);
 });
 
 Deno.test("a stream of unaligned writes leaves only its last block in the cache", async () => {

@@ -22,8 +22,12 @@ export const HOLDERS = [
   "archive",
   "unwritten",
   "behind_end",
+  "open_for_writing",
 ] as const;
 export type Holder = typeof HOLDERS[number];
+
+/** These also hold what is preallocated in their files. */
+const OF_WHOLE_FILES: readonly Holder[] = ["unlinked", "archive", "open_for_writing"];
 
 /** The columns of an entry that tell of the data device. Sizes are in bytes. */
 export interface Space {
@@ -49,7 +53,7 @@ export function holderOf(info: InodeInfo, hasCopy: boolean): Holder {
 
 export function holdingsOf(space: Space): [Holder, bytes: number][] {
   const { allocated, unwritten, behindEnd } = space, holder = HOLDERS[space.holder];
-  const all: [Holder, number][] = holder === "unlinked" || holder === "archive"
+  const all: [Holder, number][] = OF_WHOLE_FILES.includes(holder)
     ? [[holder, allocated]]
     : [[holder, allocated - unwritten - behindEnd], ["unwritten", unwritten], [
       "behind_end",

@@ -154,6 +154,23 @@ Deno.test("when nothing can be released, preallocated space goes as far as that 
   assert.deepEqual(preallocatedOf(rig, inos), [0, 0, 0, 20, 20, 10]);
 });
 
+Deno.test("a file that is open for writing keeps its reservation, however late it was opened", async () => {
+  const rig = await Rig.make(["a"], { rules: RULES }), { disk } = rig;
+  const inos = ["early", "late"].map((name) => own(rig, `scratch/${name}`, 1, 1, { behindEnd: 9 }));
+  inos.push(own(rig, "hollow", 1, 0, { unwritten: 20 }));
+  disk.truncate(inos[2], 20 * BLOCK);
+  const open = new Set([inos[0], inos[2]]);
+  disk.writers.add(open);
+  disk.capacity = BLOCK;
+  rig.now += 60_000;
+  rig.before(/^freeBehindEnd$/, () => open.add(inos[1]));
+  await rig.once();
+  assert.deepEqual(preallocatedOf(rig, inos), [9, 9, 20]);
+  open.clear();
+  await rig.once();
+  assert.deepEqual(preallocatedOf(rig, inos), [0, 0, 0]);
+});
+
 adminTest(
   "on a mount, reserved and nameless blocks count, are named and go; a replaced file is read to its end",
   String.raw`

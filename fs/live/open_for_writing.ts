@@ -1,0 +1,39 @@
+/** Finds the files that are open for writing, by descending the writer maps (format/writer_maps.ts). */
+
+import { MAX_BATCH_COUNT } from "../../format/ioctl_batch.ts";
+import { groupOfMap, MAP_BITS, mapNrOf, TOP_LEVEL } from "../../format/writer_maps.ts";
+
+/** Returns the bits of the map of each group. */
+export type ReadWriterMaps = (groups: readonly number[]) => Promise<Uint8Array[]>;
+
+/** As `Volume.openForWriting`. Below the first level, it reads only maps that have a bit set. */
+export async function findOpenForWriting(
+  read: ReadWriterMaps,
+  among?: readonly number[],
+): Promise<Set<number>> {
+  const wantedAt = (level: number) => new Set(among?.map((ino) => mapNrOf(level, ino)));
+  // It begins with the lowest map that covers all the files.
+  let level = among === undefined ? TOP_LEVEL : 0;
+  while (wantedAt(level).size > 1) level++;
+  let found = among === undefined ? new Set([0]) : wantedAt(level);
+  for (; level >= 0; level--) {
+    found = await setBits(read, level, [...found]);
+    if (among !== undefined) found = found.intersection(wantedAt(level - 1));
+  }
+  return found;
+}
+
+/** What the set bits of these maps stand for: maps of the level below, or inodes. */
+async function setBits(read: ReadWriterMaps, level: number, nrs: number[]): Promise<Set<number>> {
+  const found = new Set<number>();
+  for (let first = 0; first < nrs.length; first += MAX_BATCH_COUNT) {
+    const batch = nrs.slice(first, first + MAX_BATCH_COUNT);
+    const maps = await read(batch.map((nr) => groupOfMap({ level, nr })));
+    for (const [i, bits] of maps.entries()) {
+      for (let bit = 0; bit < MAP_BITS; bit++) {
+        if ((bits[bit >> 3] >> (bit & 7) & 1) !== 0) found.add(batch[i] * MAP_BITS + bit);
+      }
+    }
+  }
+  return found;
+}

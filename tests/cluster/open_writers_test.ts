@@ -1,0 +1,65 @@
+/** Programs keep files open and mapped on one real mount, while the archive works on another. */
+
+import assert from "node:assert/strict";
+import { HostAgent } from "../helpers/host_agents.ts";
+import { hostsTest, leaveClean } from "../helpers/hosts.ts";
+
+/** Until its input ends, it has `log` open, `mapped` only mapped, and `read` open for reading. */
+const HOLD = `
+import ctypes, os, sys
+log, read = open("d/log", "w"), open("d/read")
+log.write("begun"); log.flush()
+fd = os.open("d/mapped", os.O_RDWR); os.posix_fallocate(fd, 0, 1 << 20); os.fsync(fd)
+ctypes.CDLL(None).mmap(None, ctypes.c_size_t(1 << 20), 3, 1, fd, ctypes.c_long(0)); os.close(fd)
+print(flush=True); sys.stdin.read()`;
+
+/** Stores to eight pages on a full device. Only the third and fourth have blocks. */
+const STORE = `
+import mmap, os
+fd = os.open("result", os.O_RDWR | os.O_CREAT)
+os.ftruncate(fd, 8 << 12); os.posix_fallocate(fd, 2 << 12, 2 << 12)
+os.system("fallocate -l 1T filler 2>/dev/null")
+with mmap.mmap(fd, 0) as pages: pages[:] = b"x" * len(pages)`;
+
+hostsTest("another node's writers keep their files online, and a lost store shows everywhere", {
+  count: 2,
+  members: 1,
+}, async (hosts) => {
+  const [leader, client] = hosts, agent = new HostAgent(leader, 'settle = "0s"');
+  await leader.mount("quorum_slot_nr=0");
+  await client.mount("noatime");
+  await agent.must("init");
+  await client.sh("mkdir d; echo a >d/mapped; echo b >d/read; chown 1234 d/mapped");
+  const dir = `${leader.mnt}/d`;
+  const offline = async () =>
+    (await agent.must("status", "-r", dir)).match(/\w+(?=: offline)/g)?.sort();
+  const options = { cwd: client.mnt, stdin: "piped", stdout: "piped" } as const;
+  const program = new Deno.Command("python3", { ...options, args: ["-c", HOLD] }).spawn();
+  try {
+    for await (const _ of program.stdout) break;
+    const { err } = await agent.try("release", "-r", "--wait", dir);
+    assert.match(err, /d\/log stays online: it is open for writing \(see --force\)/);
+    assert.deepEqual(await offline(), ["read"]);
+    const { out } = await agent.try("status", "--space");
+    assert.match(out, /open for writing: 1234 1.00 MB, root 4.00 KB/);
+    assert.equal((await agent.try("release", `${dir}/log`)).code, 1);
+    await agent.must("release", "--force", `${dir}/log`);
+  } finally {
+    await program.stdin.close();
+    await program.status;
+  }
+  await agent.must("release", `${dir}/mapped`);
+  assert.deepEqual(await offline(), ["log", "mapped", "read"]);
+
+  await client.sh(`python3 -c '${STORE}'; rm filler`);
+  assert.match(await leader.sh("tr -cd x <result | wc -c"), /^8192\b/);
+  assert.match(await client.sh("cat .scoutfs/lost_writes"), /"ino":/);
+  const { code, out } = await leader.scoutfs("status");
+  assert.match(out, /lost writes: .*: \/result\nwarning: data that programs wrote is lost/);
+  assert.equal(code, 1);
+  assert.match((await agent.try("status")).out, /^lost writes .*\/result$[^]*wrote is lost/m);
+  assert.match(await client.log(), /a write to \/result \(inode \d+\) failed .* is lost: ENOSPC/);
+  await leader.sh("echo clear >.scoutfs/lost_writes");
+  assert.equal((await client.scoutfs("status")).code, 0);
+  await leaveClean(hosts);
+});
