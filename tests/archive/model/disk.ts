@@ -305,6 +305,26 @@ export class ModelDisk {
     node.size = Math.max(node.size, offset + data.length);
   }
 
+  /** Reserves whole blocks after the file's last one. */
+  fallocate(ino: number, bytes: number, { keepsSize }: { keepsSize: boolean }): void {
+    this.requireRoom(bytes);
+    if (!keepsSize) this.truncate(ino, this.get(ino).size + bytes);
+    const node = this.edit(ino), where = keepsSize ? "behindEnd" : "unwritten";
+    node[where] = (node[where] ?? 0) + bytes;
+  }
+
+  /** Whole blocks from the file's start. One that is not reserved and finds no space is silently lost. */
+  storeToMapping(ino: number, data: Uint8Array): void {
+    if (offlineBlocks(this.get(ino)) > 0) throw errnoError(ENODATA);
+    const node = this.#editData(ino);
+    for (let at = 0; at < data.length; at += BLOCK) {
+      const isNew = !node.blocks.has(at / BLOCK);
+      if (isNew && node.unwritten) node.unwritten -= BLOCK;
+      else if (isNew && this.usedBytes + BLOCK > this.capacity) continue;
+      store(node.blocks, at, data.subarray(at, at + BLOCK));
+    }
+  }
+
   truncate(ino: number, size: number): void {
     if (size > 0 && offlineBlocks(this.get(ino)) > 0) throw errnoError(ENODATA);
     const { blocks } = Object.assign(this.#editData(ino), { size });

@@ -6,6 +6,7 @@ import { ENOLINK, ENOSPC } from "../../../format/errno.ts";
 import { DataWaiters } from "../../../fs/engine/data_waiters.ts";
 import type { SpaceSource } from "../../../fs/engine/space_watch.ts";
 import { WriteThrottle } from "../../../fs/engine/write_throttle.ts";
+import type { Writer } from "../../../fs/engine/write_shares.ts";
 import type { Timers } from "../../../fs/io/env.ts";
 import { errnoError, errnoOf, NoDataSpaceError } from "../../../fs/io/errors.ts";
 import { SpaceWait, withSpace } from "../../../fs/ops/space_waits.ts";
@@ -78,13 +79,21 @@ export class WritingNode {
   }
 
   /** Appends whole blocks. ENODATA where a real write would wait for offline data. */
-  async append(ino: number, data: Uint8Array, caller = { uid: 0, pid: 1 }): Promise<void> {
+  append(ino: number, data: Uint8Array, caller = { uid: 0, pid: 1 }): Promise<void> {
     const { disk } = this.site, bytes = Math.ceil(data.length / BLOCK) * BLOCK;
+    return this.#allocate(ino, bytes, caller, () => disk.write(ino, disk.get(ino).size, data));
+  }
+
+  fallocate(ino: number, bytes: number, how: { keepsSize: boolean }, caller: Writer) {
+    return this.#allocate(ino, bytes, caller, () => this.site.disk.fallocate(ino, bytes, how));
+  }
+
+  async #allocate(ino: number, bytes: number, caller: Writer, act: () => void): Promise<void> {
     await withSpace(this, { ino, id: ++this.#requests, caller }, (hasTurn) => {
       if (this.#isDead) return Promise.reject(errnoError(ENOLINK));
       if (!hasTurn && !this.throttle.allows(ino, bytes)) return new SpaceWait(bytes);
       try {
-        disk.write(ino, disk.get(ino).size, data);
+        act();
       } catch (e) {
         return Promise.reject(errnoOf(e) === ENOSPC ? new NoDataSpaceError() : e);
       }
@@ -93,7 +102,11 @@ export class WritingNode {
     });
   }
 
-  /** Its report stays in the volume. */
+  get isDead(): boolean {
+    return this.#isDead;
+  }
+
+  /** It is fenced at once. Its report stays in the volume. */
   crash(): void {
     this.#isDead = true;
     this.waiters.close(ENOLINK);

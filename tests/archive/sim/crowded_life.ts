@@ -12,18 +12,19 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { ENODATA, ENOENT, ENOLINK, ENOSPC } from "../../../format/errno.ts";
-import { errnoError, errnoOf } from "../../../fs/io/errors.ts";
+import { errnoOf } from "../../../fs/io/errors.ts";
 import { runAgent } from "../../../archive/agent/agent.ts";
 import { openArchive } from "../../../archive/stored/state/home.ts";
 import { isFile } from "../../../archive/stored/state/inodes.ts";
 import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { Rig } from "../agent/rig.ts";
-import { BLOCK, OFFLINE, offlineBlocks, onlineBlocks } from "../model/disk.ts";
+import { allocatedBytes, BLOCK, OFFLINE } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
 import { GRACE_MS } from "../../../archive/transfer/space/release.ts";
 import { RELEASABLE } from "../../../archive/stored/state/queues.ts";
 import { requireNothingToDo } from "./amnesia.ts";
+import { newOpenFilesTally, OpenFiles } from "./open_files.ts";
 
 const DEVICE = 1 << 20, TIMES = 5, WRITE = 2 * BLOCK;
 const RESERVE = 0.05 * DEVICE;
@@ -52,6 +53,7 @@ export const newCrowdedTally = () => ({
   withoutAgent: 0,
   withoutTarget: 0,
   withNothingToFree: 0,
+  ...newOpenFilesTally(),
 });
 
 interface Node {
@@ -71,9 +73,18 @@ export class CrowdedLife extends Rig {
   #noAgent = { from: 0, until: 0 };
   #noTarget = { from: 0, until: 0 };
   #unfreeableAt = -Infinity;
+  readonly #openFiles: OpenFiles;
 
   constructor(seed: number, private readonly tally = newCrowdedTally()) {
     super(["a"], seed);
+    this.#openFiles = new OpenFiles({
+      site: this,
+      tally,
+      isOver: () => this.#isOver,
+      someNode: () => this.#pick(this.#nodes).writing,
+      newPath: () => `d/${this.#count++}`,
+      explain: (path) => this.#explain(path),
+    });
     this.leastSleepMs = 100;
     this.disk.capacity = DEVICE;
     this.set({
@@ -103,6 +114,7 @@ export class CrowdedLife extends Rig {
     }
     await this.sleep(2000);
     const writers = [0, 1, 1].map((nr, pid) => this.#write(this.#nodes[nr], pid));
+    writers.push(...this.#openFiles.start());
     const all = [...writers, this.#trickle(), this.#read(), this.#disturb(), this.#watch()];
     try {
       await Promise.all(all);
@@ -117,6 +129,7 @@ export class CrowdedLife extends Rig {
     this.now += this.policy.settleMs;
     await this.once();
     await requireNothingToDo(this);
+    this.#openFiles.removeAll();
     assert.doesNotMatch(await this.stage(), /failed|later/);
     for (const [path, node] of this.disk.tree()) {
       if (!isFile(node)) continue;
@@ -131,7 +144,11 @@ export class CrowdedLife extends Rig {
   }
 
   async #startAgent(node: Node): Promise<void> {
-    const env = this.env({ mount: node.mount, step: () => node.frozen?.promise });
+    const step = (what: string) => {
+      this.#openFiles.beforeStep(what);
+      return node.frozen?.promise;
+    };
+    const env = this.env({ mount: node.mount, step });
     const ended = runAgent(await openArchive(env), { host: node.writing.host }).catch((e) => e);
     node.agent = { kill: env.kill, ended };
   }
@@ -152,8 +169,9 @@ export class CrowdedLife extends Rig {
       const path = `${folder}/${this.#count++}`, ino = this.disk.put(path, new Uint8Array(0));
       const size = isHuge ? 2 * DEVICE : this.#pick([1, 1, 2, 4, 12]) * WRITE, { writing } = node;
       writing.open.add(ino);
-      const errno = await this.#fill(node, writing, ino, path, size, pid).then(() => 0, errnoOf);
+      const errno = await this.#fill(writing, ino, path, size, pid).then(() => 0, errnoOf);
       writing.open.delete(ino);
+      assert.notEqual(errno, ENODATA, `${path} was released between two writes`);
       assert.ok([0, ENOSPC, ENOLINK, ENOENT].includes(errno), `${path}: error ${errno}`);
       if (errno === ENOSPC) this.#explain(path);
       // As a user would, or the device would stay full.
@@ -195,7 +213,6 @@ export class CrowdedLife extends Rig {
   }
 
   async #fill(
-    node: Node,
     writing: WritingNode,
     ino: number,
     path: string,
@@ -208,13 +225,6 @@ export class CrowdedLife extends Rig {
       try {
         await writing.append(ino, data, { uid: pid % 2, pid });
         this.#written += size > DEVICE ? 0 : WRITE;
-      } catch (e) {
-        if (errnoOf(e) !== ENODATA) throw e;
-        // It was released between two writes, and is staged for this one.
-        for (at -= WRITE; offlineBlocks(this.disk.get(ino)) > 0; await this.sleep(100)) {
-          if (this.#isOver || writing !== node.writing) throw errnoError(ENOLINK);
-          node.mount.waiting.add(ino);
-        }
       } finally {
         this.#waits.delete(ino);
       }
@@ -257,7 +267,7 @@ export class CrowdedLife extends Rig {
   #heldBytes(): number {
     let held = 0, staged = 0;
     for (const [path, node] of this.disk.tree()) {
-      const bytes = onlineBlocks(node) * BLOCK, sparedMs = RELEASABLE.timeOf(node) - this.now;
+      const bytes = allocatedBytes(node), sparedMs = RELEASABLE.timeOf(node) - this.now;
       const isOpen = this.#nodes.some(({ writing }) => writing.open.has(node.ino));
       const isStaged = sparedMs > 0 && sparedMs <= GRACE_MS;
       if (!path.startsWith("d/") || isOpen) held += bytes;

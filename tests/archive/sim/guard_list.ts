@@ -5,12 +5,21 @@ export interface Guard {
   /** The text that is the guard, and what takes its place. */
   readonly right: string;
   readonly wrong: string;
+  /** The lives that miss it, if not those with mishaps, and how they then fail. */
+  readonly life?: "plain" | "crowded";
+  readonly harm?: RegExp;
   /** Of a guard that the lives do not reach: why not, and the test that holds it instead. */
   readonly instead?: { readonly why: string; readonly file: string; readonly test: string };
 }
 
 const GATE = "archive/upkeep/reclaim/gate.ts", PROOFS = "archive/transfer/space/proofs.ts";
 const RELEASE = "archive/transfer/space/release.ts", GUARDS_TEST = "upkeep/reclaim/guards_test.ts";
+const WRITERS_ARE_SPARED: Guard = {
+  file: RELEASE,
+  right: "sparesWriters = !force",
+  wrong: "sparesWriters = false",
+  life: "crowded",
+};
 
 export const GUARDS: Record<string, Guard> = {
   "duplicates-are-read": {
@@ -37,6 +46,25 @@ export const GUARDS: Record<string, Guard> = {
   },
   "shared-chunks-are-read": { file: PROOFS, right: "this.dryRun ? null :", wrong: "true ? null :" },
   "pins-hold": { file: RELEASE, right: "info.onlineBlocks > 0 ? pinsOver(info) : []", wrong: "[]" },
+  "mapped-files-stay": { ...WRITERS_ARE_SPARED, harm: /a mapped file was released/ },
+  "open-logs-stay": { ...WRITERS_ARE_SPARED, harm: /an open log was released/ },
+  "late-opens-are-seen": {
+    file: RELEASE,
+    right: "pinsOf, sparesWriters)",
+    wrong: "pinsOf, false)",
+    life: "crowded",
+    harm: /just opened was released/,
+  },
+  "reservations-stay": {
+    file: "archive/service/query/preallocation.ts",
+    right: "sparesWriters: true",
+    wrong: "sparesWriters: false",
+    instead: {
+      why: "no file is opened just as the space behind its end is freed",
+      file: "service/query/space_test.ts",
+      test: "a file that is open for writing keeps its reservation",
+    },
+  },
   "later-edition-is-read": {
     file: GATE,
     right: "if (replacedBy !== null) {",
