@@ -66,6 +66,7 @@ import {
   mayRun,
   olderMayLead,
   presentSlots,
+  type PreviousLeader,
   previousLeaders,
   type SlotRecord,
   type Slots,
@@ -163,10 +164,10 @@ export class QuorumService {
   #serverDown: (() => void)[] = [];
   /**
    * Unstopped leaders of our own slot. Our ELECT overwrites theirs, and a STOP of ours would hide
-   * an older FENCE (cluster §4.4): until a server of ours is up, which takes that they are fenced,
+   * an older FENCE (cluster §4.4): until they are known to be fenced or dead,
    * STOP is not recorded, so that whoever leads next still fences them.
    */
-  #inherited: bigint[] = [];
+  #inherited: PreviousLeader[] = [];
   /** ELECT was recorded and STOP not yet: somebody has to fence us. */
   #unaccounted = false;
   /** The term whose ELECT is durable, until its STOP is; 0: none. */
@@ -236,7 +237,7 @@ export class QuorumService {
       const records = this.#readableSlots();
       const term = startingTerm(records.readable);
       this.#inherited = previousLeaders(records.readable, Infinity, this.#env.rid)
-        .filter((leader) => leader.slot === slot).map((leader) => leader.rid);
+        .filter((leader) => leader.slot === slot);
       const hasDied = records.readable.some((r) => r.slot === slot && mayRun(r));
       if (hasDied) this.#graceMs = this.#env.grace?.bootMs ?? 0;
       this.#quorum = new Quorum({
@@ -624,13 +625,36 @@ export class QuorumService {
     this.#isStartPending = false;
     if (this.#phase !== "running" || !gate.open) return;
     if (this.role !== "leader" || this.term !== term) return this.#turn(null);
-    server.start(term, this.#inherited, this.#graceMs);
+    server.start(term, this.#inherited.map(({ rid }) => rid), this.#graceMs);
     this.#graceMs = 0;
     assert(server.state !== "down", "a starting server must say so");
   }
 
+  /**
+   * An inherited leader that needs no fencing any more must be forgotten. Otherwise our server would
+   * fence its own host, or fail without a STOP and have the next leader fence this healthy mount.
+   */
+  async #reviewInherited(event: number): Promise<void> {
+    if (event === QUORUM_EVENT_STOP) {
+      this.#inherited = this.#inherited.filter(({ rid }) => !this.#env.knownDead(rid));
+    }
+    // Only before our own ELECT has hidden them does another server's FENCE speak of them.
+    if (event !== QUORUM_EVENT_ELECT || this.#unaccounted) return;
+    for (const slot of this.#otherSlots()) {
+      try {
+        // A server that came up in a later term has fenced all earlier leaders (cluster §8).
+        const { term } = (await this.#blocks.readSlot(slot)).events[QUORUM_EVENT_FENCE];
+        this.#inherited = this.#inherited.filter((leader) => leader.term >= term);
+      } catch (e) {
+        if (!(e instanceof FsError || e instanceof FormatError)) throw e;
+        this.#env.log(`quorum: ${reasonOf(e)}`);
+      }
+    }
+  }
+
   async #record(event: number, term: number): Promise<void> {
     const { slot, rid, reactor, gate } = this.#env;
+    if (this.#inherited.length > 0) await this.#reviewInherited(event);
     gate.check();
     if (event === QUORUM_EVENT_STOP && this.#inherited.length > 0) {
       this.#env.log("quorum: STOP not recorded, an earlier leader of this slot is not fenced yet");

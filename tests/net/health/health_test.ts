@@ -105,6 +105,23 @@ Deno.test("a failed fencing is critical under each later server, until its mount
   assert.deepEqual([readFenceFailures(c.meta, FSID), c.reclaimed.size], [[], 0]);
 });
 
+Deno.test("a failed fencing gets no member fenced for the former leader of its slot", async () => {
+  for (const isProved of [true, false]) {
+    const { c } = await cluster({ isIdle: true }), first = c.leader!, asked = new Set<bigint>();
+    first.crash();
+    const heir = c.node(first.slot, { knownDead: (rid) => isProved && rid === first.rid });
+    heir.quorumReactor.pause(20_000);
+    await c.world.run(30_000);
+    const second = c.leader!;
+    c.fence = "refuse";
+    c.onFenceRequest = ({ rid }) => asked.add(rid);
+    second.crash();
+    await c.world.until(300_000, () => heir.term > 0, "the heir leads");
+    await c.world.run(60_000);
+    assert.deepEqual([...asked], [second.rid]);
+  }
+});
+
 Deno.test("the largest summary fits into a frame, and no part of it passes for a whole one", () => {
   const others = Array(MAX_OTHERS).fill(0xfffffffe);
   const concern = {
