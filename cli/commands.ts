@@ -15,6 +15,14 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: () => import("./mkfs.ts"),
   },
   {
+    name: "setup",
+    group: "Core admin",
+    synopsis: "META-DEVICE DATA-DEVICE MOUNTPOINT -a ADDRESS --fence WAY | --check",
+    summary: "Make this host a member that mounts a volume at every boot, or examine one",
+    example: "setup /dev/sdb /dev/sdc /mnt/vol --address 10.0.0.1 --fence scsi",
+    load: () => import("./setup.ts"),
+  },
+  {
     name: "mount",
     group: "Core admin",
     synopsis: "[-f] -o OPTIONS DATA-DEVICE MOUNTPOINT",

@@ -17,19 +17,24 @@ import { type Found, gather, localMounts, mountsOfHost } from "../status/gather.
 import { statusOf } from "../status/verdict.ts";
 import { printLine } from "../terminal/output.ts";
 
+export function whyNotRunnable(run: string): string | null {
+  try {
+    if (!run.includes("/")) return null;
+    accessSync(run, constants.X_OK);
+    return Deno.statSync(run).isFile ? null : `${run} is no file`;
+  } catch {
+    return `${run} is missing or not executable`;
+  }
+}
+
 /** Returns why `command` would not fence that running host; null if no reason is found. */
 export async function checkFencing(
   { run, args }: FenceCommand,
   rid: string,
   ip: string,
 ): Promise<string | null> {
-  try {
-    if (run.includes("/")) accessSync(run, constants.X_OK);
-  } catch {
-    return `${run} is missing or not executable`;
-  }
-  const check = checkOf(run);
-  if (check === undefined) return null;
+  const check = checkOf(run), why = whyNotRunnable(run);
+  if (why !== null || check === undefined) return why;
   let words = "";
   const status = await new FenceRunner(() => {})
     .run({ run: check, args }, rid, ip, () => true, { onWords: (latest) => words = latest });

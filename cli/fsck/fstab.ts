@@ -38,15 +38,25 @@ export function devicesOf(device: string): DevicePair {
 
 /** The devices of all scoutfs lines of an fstab that name both (fstab(5)). */
 export function scoutfsLines(text: string): DevicePair[] {
-  const pairs: DevicePair[] = [];
+  return scoutfsEntries(text).map(({ meta, data }) => ({
+    data: devicePath(data),
+    meta: devicePath(meta),
+  }));
+}
+
+/** Those lines whole, with the devices as they are written. */
+export function scoutfsEntries(
+  text: string,
+): (DevicePair & { mountpoint: string; options: string })[] {
+  const entries = [];
   for (const line of text.split("\n")) {
     const fields = line.trim().split(/\s+/);
-    const [spec, , type, options] = fields.map(unescapeField);
+    const [spec, mountpoint, type, options] = fields.map(unescapeField);
     if (line.trim().startsWith("#") || spec === undefined || options === undefined) continue;
     if (!(type ?? "").split(",").some((name) => /^(fuse(blk)?\.)?scoutfs$/.test(name))) continue;
     const option = options.split(",").find((o) => o.startsWith("metadev_path="));
     if (option === undefined) continue;
-    pairs.push({ data: devicePath(spec), meta: devicePath(option.slice("metadev_path=".length)) });
+    entries.push({ data: spec, meta: option.slice("metadev_path=".length), mountpoint, options });
   }
-  return pairs;
+  return entries;
 }

@@ -1,7 +1,7 @@
 /**
  * docs/production.md on three hosts of the test site that have nothing but the package:
- * `deno test -A tests/archive/manual/production.ts`. The site's devices are small and have other names,
- * and its `scp`, `ipmitool` and file servers are stand-ins.
+ * `deno test -A tests/archive/manual/production.ts`. The site's devices are small,
+ * and its `scp`, `ipmitool`, `timedatectl` and file servers are stand-ins.
  */
 
 import assert from "node:assert/strict";
@@ -13,12 +13,14 @@ import { type Example, examplesOf, examplesOn, mismatchOf } from "./examples.ts"
 const STAND_INS = String.raw`
   install /dev/stdin /usr/local/bin/scp <<'END'
 #!/bin/sh
-to=/site/post/$(echo "$3" | tr -d :); mkdir -p $to; cp -a "$2" $to
+for last; do :; done; to=/site/post/$(echo "$last" | tr -d :); mkdir -p $to; shift
+for file; do [ "$file" = "$last" ] || cp -a "$file" $to; done
 END
   install /dev/stdin /usr/local/bin/ipmitool <<'END'
 #!/bin/sh
 exec /site/bin/ipmitool $(echo "$*" | sed 's/bmc\([0-9]\).example.org/\1/')
 END
+  printf '#!/bin/sh\necho yes\n' | install /dev/stdin /usr/local/bin/timedatectl
   for name in nas offsite; do mkdir -p /site/$name; ln -s /site/$name /srv/$name; done
   mkdir -p /etc/cron.d; systemctl start network-online.target`;
 
@@ -27,12 +29,9 @@ const deliver = ({ dir }: Site, { name, root }: Host) =>
     `post=${dir}/shared/post/${name}; [ ! -e $post ] || { cp -a $post/etc ${root}; rm -r $post; }`,
   );
 
-/** In a shell that keeps its variables. */
-function run(host: Host, { command }: Example): Promise<string> {
-  const fitted = command.replace("mkfs", "mkfs -A").replace("=/dev/sdb", "=/srv/disks/meta")
-    .replace("=/dev/sdc", "=/srv/disks/data");
-  return host.sh(`exec 2>&1; cd; set -a; [ ! -e .variables ] || . ./.variables
-${fitted}export -p >.variables`).then((printed) => printed.replaceAll(/.*allowing with -A\n/g, ""));
+async function run(host: Host, { command }: Example): Promise<string> {
+  const printed = await host.sh(`exec 2>&1; cd\n${command.replace("mkfs", "mkfs -A")}`);
+  return printed.replaceAll(/.*allowing with -A\n/g, "");
 }
 
 /** These commands are repeated until they print this, since hosts take their time. */
@@ -51,6 +50,25 @@ const REPEATED = [
 
 /** Who leads, and the fingerprint of the key. */
 const VARYING = /host\d|keeper|mover|leader(?= )|member(?= )|leader: .*|\b[0-9a-f]{8}\b/g;
+
+/** `setup` again, and the daily check of fencing with a controller that fails. */
+async function examine(host: Host): Promise<void> {
+  const setup = `scoutfs setup /dev/sdb /dev/sdc /mnt/vol -a 10.77.0.${host.nr} --fence ipmi`;
+  assert.doesNotMatch(await host.sh(setup), /^(?!ok: )/m);
+  await host.sh("scoutfs setup --check; systemctl is-active scoutfs-fence-check.timer");
+  await host.sh("chmod -x /usr/local/bin/ipmitool; ! systemctl start scoutfs-fence-check");
+  assert.match(
+    await host.sh("! scoutfs status"),
+    /^warning: fencing 10.77.0.1 would fail .*ipmitool/m,
+  );
+  await host.sh("chmod +x /usr/local/bin/ipmitool; scoutfs fenced --check; scoutfs status");
+  await host.sh(
+    "systemctl stop scoutfs-past scoutfs-archive scoutfs@vol; rm /etc/scoutfs/cluster.key",
+  );
+  assert.match(await host.sh(`! ${setup} 2>&1`), /copy the key from another host/);
+  await host.sh("umask 077; seq -s. 30 >/etc/scoutfs/cluster.key");
+  assert.match(await host.sh(`! ${setup} 2>&1`), /it has another key.*nothing was changed/);
+}
 
 Deno.test("three hosts go into production by the manual, and come back after a power cut", () =>
   withSite({ hosts: ["unit", "unit", "unit"], isBare: true }, async (site) => {
@@ -88,6 +106,7 @@ Deno.test("three hosts go into production by the manual, and come back after a p
     for (const name of ["setting-up#start-the-agent", "setting-up#where-the-agent-logs"]) {
       for (const example of examplesOf(name)) await follow(example);
     }
+    await examine(site.hosts[1]);
     assert.deepEqual([...unseen], []);
     assert.equal(mismatches.filter((text) => text !== null).join("\n"), "");
   }));

@@ -1,0 +1,81 @@
+/**
+ * `scoutfs setup`: makes this host a member of a volume that `mkfs` has made, or examines a host.
+ *
+ * Invariants: all is checked before anything is changed. The command itself only reads the devices, and
+ * runs nothing on other hosts.
+ */
+
+import { EINVAL, ENOENT } from "../format/errno.ts";
+import { printable } from "../format/text.ts";
+import { FsError } from "../fs/io/errors.ts";
+import { carryOut } from "./setup/apply.ts";
+import { clockFinding, examine, type Finding, statusFinding, unitFinding } from "./setup/checks.ts";
+import { CONFIG_DIR, definedVolumes } from "./setup/definitions.ts";
+import { planOf, withPlannedFiles } from "./setup/plan.ts";
+import { type CommandSpec, UsageError } from "./terminal/command.ts";
+import { printLine } from "./terminal/output.ts";
+
+const collect = (value: string, before: string[] = []): string[] => [...before, value];
+
+export const command: CommandSpec = {
+  setup(c) {
+    c.argument("[meta-device]", "the volume's metadata device")
+      .argument("[data-device]", "its data device")
+      .argument("[mountpoint]", "an empty directory, which is made if it is missing")
+      .option("-a, --address <ADDRESS[:PORT]>", "this host's IPv4 address in the cluster")
+      .option("--fence <WAY>", "scsi, ipmi, pdu, aws, or the absolute path of a command")
+      .option("--fence-args <ARGS>", "the command's arguments (default for ours: --restart)")
+      .option(
+        "--controller <ADDRESS=NAME>",
+        "with ipmi: a host's controller; once for each",
+        collect,
+      )
+      .option("--password-file <FILE>", "with ipmi: holds the controllers' password")
+      .option("-o, --options <OPTIONS>", "further mount options", collect)
+      .option("--name <NAME>", "of the unit scoutfs@NAME (default: the mount point's last name)")
+      .option("-n, --dry-run", "check, show what would be done, and change nothing")
+      .option("-f, --force", "replace files that differ; never the cluster key")
+      .option("--check", "only examine the volumes that this host is set up for")
+      .action(async (meta, data, mountpoint, { check, ...options }) => {
+        if (check) {
+          if (meta === undefined && Object.keys(options).length === 0) return await checkHost();
+          throw new UsageError("--check takes no other arguments");
+        }
+        const { address, fence, dryRun = false } = options;
+        if (!meta || !data || !mountpoint || !address || !fence) {
+          throw new UsageError("must provide both devices, a mount point, --address and --fence");
+        }
+        const plan = planOf({ ...options, meta, data, mountpoint, address, fence });
+        const findings = await withPlannedFiles(plan, (dir) => examine(plan.volume, dir));
+        const failed = findings.find(({ level }) => level === "error");
+        if (failed) throw new FsError(EINVAL, `${failed.text}; nothing was changed`);
+        [...findings, clockFinding()].forEach(show);
+        if (!await carryOut(plan, dryRun)) return;
+        const status = await statusFinding(plan.volume);
+        show(status);
+        if (status.level === "error") Deno.exitCode = 1;
+      });
+  },
+};
+
+function show({ level, text }: Finding): void {
+  printLine(`${level}: ${printable(text)}`);
+}
+
+async function checkHost(): Promise<void> {
+  const volumes = definedVolumes();
+  if (volumes.length === 0) {
+    throw new FsError(ENOENT, `neither ${CONFIG_DIR} nor /etc/fstab sets a volume up`);
+  }
+  for (const volume of volumes) {
+    printLine(printable(`${volume.mountpoint}, by ${volume.source}`));
+    const findings = [
+      ...await examine(volume),
+      clockFinding(),
+      unitFinding(volume),
+      await statusFinding(volume),
+    ];
+    findings.forEach(show);
+    if (findings.some(({ level }) => level !== "ok")) Deno.exitCode = 1;
+  }
+}

@@ -1,0 +1,94 @@
+/** Carries out the plan of `scoutfs setup`. A step that is done already is left out, so it can be repeated. */
+
+import { parse, TomlError } from "smol-toml";
+import { EIO } from "../../format/errno.ts";
+import { printable } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { removeIfThere } from "../../fs/sys/json_files.ts";
+import { exists, realPath } from "../../fs/sys/paths.ts";
+import { pause } from "../../fs/sys/pause.ts";
+import { ROUND_MS } from "../../net/health/summary.ts";
+import { invalidValue } from "../terminal/command.ts";
+import { printLine } from "../terminal/output.ts";
+import { CONFIG_DIR, textOf } from "./definitions.ts";
+import type { Plan, PlannedFile } from "./plan.ts";
+import { isEnabled, propertyOf, systemctl } from "./systemd.ts";
+
+const MOUNT_SECS = 120;
+/** By then the other members have probed a new one's port twice, and have told the leader. */
+const PROBES_MS = 4 * ROUND_MS;
+
+/** Returns whether the volume is mounted. */
+export async function carryOut(
+  { volume, files, hasMajority }: Plan,
+  dryRun: boolean,
+): Promise<boolean> {
+  const { unit, mountpoint, source } = volume;
+  const stateOf = (name: string) => propertyOf(name, "ActiveState"), before = stateOf(unit);
+  const units = isArchived(mountpoint) ? [unit, "scoutfs-archive"] : [unit];
+  const step = (what: string, act: () => void) => {
+    printLine(printable(dryRun ? `would ${what}` : what));
+    if (!dryRun) act();
+  };
+  for (const dir of [mountpoint, CONFIG_DIR].filter((dir) => !exists(dir))) {
+    step(`make ${dir}`, () => Deno.mkdirSync(dir, { recursive: true, mode: 0o755 }));
+  }
+  for (const file of files) step(`write ${CONFIG_DIR}/${file.name}`, () => write(file));
+  for (const name of units) {
+    if (!isEnabled(name)) step(`enable ${name}`, () => systemctl("enable", name));
+    if (!stateOf(name).startsWith("activ")) {
+      step(`start ${name}`, () => systemctl("start", "--no-block", name));
+    }
+  }
+  if (before.startsWith("activ") && files.some(({ name }) => source === `${CONFIG_DIR}/${name}`)) {
+    printLine(`warning: the mount keeps its old settings until you run systemctl restart ${unit}`);
+  }
+  if (dryRun || before === "active") return !dryRun;
+  if (!hasMajority) {
+    printLine("the mount waits until a majority of the members is set up");
+    return false;
+  }
+  await untilStarted(unit);
+  await pause(PROBES_MS);
+  return true;
+}
+
+/** Whether the agent's configuration is there, and is for this volume. */
+function isArchived(mountpoint: string): boolean {
+  const path = `${CONFIG_DIR}/archive.toml`;
+  try {
+    const { mount } = parse(textOf(path) ?? "");
+    return typeof mount === "string" &&
+      realPath(mount).replace(/\/+$/, "") === realPath(mountpoint);
+  } catch (e) {
+    if (!(e instanceof TomlError)) throw e;
+    throw invalidValue(`${path}: line ${e.line} is not TOML; nothing was changed`);
+  }
+}
+
+/** Whole or not at all, and durably: the other hosts will depend on the key. */
+function write({ name, text, mode }: PlannedFile): void {
+  const making = `${CONFIG_DIR}/.${name}.new`;
+  removeIfThere(making);
+  Deno.writeTextFileSync(making, text, { mode });
+  sync(making);
+  Deno.renameSync(making, `${CONFIG_DIR}/${name}`);
+  sync(CONFIG_DIR);
+}
+
+function sync(path: string): void {
+  using file = Deno.openSync(path);
+  file.syncSync();
+}
+
+async function untilStarted(unit: string): Promise<void> {
+  const restarts = () => Number(propertyOf(unit, "NRestarts")), before = restarts();
+  for (let secs = 0; secs < MOUNT_SECS && restarts() <= before + 1; secs++) {
+    if (propertyOf(unit, "ActiveState") === "active") return;
+    await pause(1000);
+  }
+  throw new FsError(
+    EIO,
+    `${unit} is set up and keeps trying, but has not mounted: see journalctl -u ${unit}`,
+  );
+}

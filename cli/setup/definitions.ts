@@ -1,0 +1,90 @@
+/** The volumes that this host is set up to mount, by the files of scoutfs@ and by fstab. */
+
+import { openDevice } from "../../fs/sys/device.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
+import { exists, realPath } from "../../fs/sys/paths.ts";
+import { openVolume } from "../../fs/volume/open.ts";
+import { type Census, takeCensus } from "../../net/census.ts";
+import { scoutfsEntries } from "../fsck/fstab.ts";
+import { findDevices } from "../mount/by_uuid.ts";
+import { sharedDisk } from "../mount/registration.ts";
+import { type Found, mountsOfHost } from "../status/gather.ts";
+import { refuseReadOnly } from "../terminal/devices.ts";
+import { editedText } from "../terminal/edited.ts";
+
+export const CONFIG_DIR = "/etc/scoutfs";
+const FSTAB = "/etc/fstab";
+
+export interface Definition {
+  /** The file that has it. */
+  readonly source: string;
+  /** Null for a line of fstab. */
+  readonly unit: string | null;
+  readonly meta: string;
+  readonly data: string;
+  readonly mountpoint: string;
+  readonly options: string;
+}
+
+/** Null if there is no such file. */
+export function textOf(path: string): string | null {
+  try {
+    return editedText(Deno.readFileSync(path));
+  } catch (e) {
+    if (e instanceof Deno.errors.NotFound) return null;
+    throw e;
+  }
+}
+
+export const confText = ({ meta, data, mountpoint, options }: Definition): string =>
+  `METADATA=${meta}\nDATA=${data}\nMOUNTPOINT=${mountpoint}\nOPTIONS=${options}\n`;
+
+function definitionIn(file: string): Definition {
+  const source = `${CONFIG_DIR}/${file}`, text = (textOf(source) ?? "").replaceAll("\\\n", "");
+  const values = new Map(
+    text.matchAll(/^ *(\w+) *= *(["']?)(.*?)\2 *$/gm).map(([, name, , value]) => [name, value]),
+  );
+  const [meta, data, mountpoint, options] = ["METADATA", "DATA", "MOUNTPOINT", "OPTIONS"].map((
+    name,
+  ) => values.get(name) ?? "");
+  return {
+    source,
+    unit: `scoutfs@${file.replace(/\.conf$/, "")}`,
+    meta,
+    data,
+    mountpoint,
+    options,
+  };
+}
+
+export function definedVolumes(): Definition[] {
+  const files = exists(CONFIG_DIR)
+    ? Array.from(Deno.readDirSync(CONFIG_DIR), ({ name }) => name)
+    : [];
+  return [
+    ...files.filter((file) => file.endsWith(".conf")).sort().map(definitionIn).filter((
+      { mountpoint },
+    ) => mountpoint !== ""),
+    ...scoutfsEntries(textOf(FSTAB) ?? "").map((line) => ({ ...line, source: FSTAB, unit: null })),
+  ];
+}
+
+/** Its mount on this host, also one that waits for the cluster. */
+export const runningMount = ({ mountpoint }: Pick<Definition, "mountpoint">): Found | undefined =>
+  mountsOfHost().find((m) => m.phase !== "dead" && m.mountpoint === realPath(mountpoint));
+
+export interface Cluster extends Census {
+  readonly fsid: bigint;
+}
+
+/** Throws FsError unless the devices are one volume's, and fit `fence=scsi` if that is wanted. */
+export function clusterOn(named: Pick<Definition, "meta" | "data">, reserves: boolean): Cluster {
+  using opened = new DisposableStack();
+  const paths = findDevices(named.meta, named.data);
+  const [meta, data] = [paths.meta, paths.data]
+    .map((path) => opened.adopt(openDevice(path, { write: false }), (device) => device.close()));
+  const { fsid } = openVolume(meta, data);
+  refuseReadOnly(meta);
+  if (reserves) [meta, data].forEach(sharedDisk);
+  return { ...takeCensus(meta, fsid, new SystemRandom()), fsid };
+}

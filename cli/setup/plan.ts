@@ -1,0 +1,233 @@
+/** From the arguments of `scoutfs setup` to the files and units that they mean. Nothing is changed here. */
+
+import { randomBytes } from "node:crypto";
+import { basename, resolve } from "node:path";
+import { QUORUM_EVENT_BEGIN } from "../../format/constants.ts";
+import { parseMountOptions } from "../../fs/engine/options.ts";
+import { parseIpv4 } from "../../fs/io/networks.ts";
+import { mountAt } from "../../fs/sys/mount_table.ts";
+import { exists, realPath } from "../../fs/sys/paths.ts";
+import { mayRun } from "../../net/quorum/blocks.ts";
+import { votesNeeded } from "../../net/quorum/election.ts";
+import { checkNotCovered } from "../mount/paths.ts";
+import { invalidValue, UsageError } from "../terminal/command.ts";
+import { devicePath } from "../terminal/device_tags.ts";
+import {
+  type Cluster,
+  clusterOn,
+  CONFIG_DIR,
+  confText,
+  definedVolumes,
+  type Definition,
+  runningMount,
+  textOf,
+} from "./definitions.ts";
+import { propertyOf } from "./systemd.ts";
+
+export const FENCE_HOME = "/usr/lib/scoutfs/packaging/fence";
+/** Our commands, and the files that each needs in CONFIG_DIR. The first is its table of hosts. */
+export const FENCE_FILES: ReadonlyMap<string, readonly string[]> = new Map([
+  ["ipmi", ["bmc", "bmc.password"]],
+  ["pdu", ["plugs", "pdu.conf"]],
+  ["aws", []],
+]);
+const KEY_FILE = "cluster.key";
+
+export interface Arguments {
+  readonly meta: string;
+  readonly data: string;
+  readonly mountpoint: string;
+  readonly address: string;
+  readonly fence: string;
+  readonly fenceArgs?: string;
+  readonly controller?: readonly string[];
+  readonly passwordFile?: string;
+  readonly options?: readonly string[];
+  readonly name?: string;
+  readonly force?: boolean;
+}
+
+export interface PlannedFile {
+  /** In CONFIG_DIR. */
+  readonly name: string;
+  readonly text: string;
+  readonly mode: number;
+}
+
+export interface Plan {
+  readonly volume: Definition & { readonly unit: string };
+  /** Only those that are missing or differ. */
+  readonly files: readonly PlannedFile[];
+  /** With this host, enough members run to elect a leader. */
+  readonly hasMajority: boolean;
+}
+
+/** Throws FsError or UsageError. */
+export function planOf(args: Arguments): Plan {
+  const own = parseMountOptions(`server_addr=${plain(args.address)}`).serverAddr!;
+  const [meta, data] = [args.meta, args.data].map((name) =>
+    plain(devicePath(name) === name ? resolve(name) : name)
+  );
+  const mountpoint = plain(resolve(args.mountpoint)), name = args.name ?? basename(mountpoint);
+  if (!/^\w[\w.-]*$/.test(name) || /^(fstab-.*|pdu|scoutfs-fenced)$/.test(name)) {
+    throw invalidValue(`'${name}' cannot name the unit: choose another with --name`);
+  }
+  const cluster = clusterOn({ meta, data }, args.fence === "scsi"),
+    options = optionsOf(args, cluster);
+  const volume = {
+    source: `${CONFIG_DIR}/${name}.conf`,
+    unit: `scoutfs@${name}`,
+    meta,
+    data,
+    mountpoint,
+    options,
+  };
+  if (propertyOf(volume.unit, "LoadState") !== "loaded") {
+    throw invalidValue(
+      `systemd cannot load ${volume.unit}: setup needs the Debian package or the RPM`,
+    );
+  }
+  refuseConflicts(volume);
+  const others = cluster.slots.filter(({ addr }) => addr.addr !== own.addr);
+  const isFirst = cluster.mounts.length === 0 &&
+    others.every(({ events }) => events[QUORUM_EVENT_BEGIN].rid === 0n);
+  const files = [...newKey(isFirst), ...ipmiFiles(args), {
+    name: `${name}.conf`,
+    text: confText(volume),
+    mode: 0o644,
+  }]
+    .filter((file) => mustWrite(file, args.force === true));
+  const hasMajority =
+    others.filter(mayRun).length + 1 >= votesNeeded(Math.max(1, cluster.slots.length));
+  return { volume, files, hasMajority };
+}
+
+/** The unit's file and mount options give these characters a meaning. */
+function plain(value: string, forbidden = /[\s,"'\\\p{C}]/u): string {
+  const [found] = forbidden.exec(value) ?? [];
+  if (found === undefined) return value;
+  throw invalidValue(`${value}: setup cannot write a value with ${JSON.stringify(found)} in it`);
+}
+
+function optionsOf(args: Arguments, cluster: Cluster): string {
+  const further = args.options ?? [];
+  const [taken] =
+    /(?<=^|,)(metadev_path|server_addr|quorum_slot_nr|cluster_key|assume_fenced|fence_run(_args)?)(?=[=,]|$)/
+      .exec(further.join()) ?? [];
+  if (taken !== undefined) throw new UsageError(`--options cannot have ${taken}`);
+  const options = [
+    `server_addr=${args.address}`,
+    `cluster_key=${CONFIG_DIR}/${KEY_FILE}`,
+    ...fenceOptions(args, cluster),
+    ...further,
+  ].join();
+  parseMountOptions(plain(options, /["'\\\p{C}]/u));
+  return options;
+}
+
+function fenceOptions({ fence, fenceArgs }: Arguments, { slots, openSlots }: Cluster): string[] {
+  if (fence === "scsi") {
+    if (fenceArgs !== undefined) {
+      throw new UsageError("--fence-args goes with a command, not with scsi");
+    }
+    return ["fence=scsi"];
+  }
+  const isOurs = FENCE_FILES.has(fence);
+  if (!isOurs && !fence.startsWith("/")) {
+    throw new UsageError(
+      `--fence ${fence}: the ways are scsi, ipmi, pdu, aws, and a command's absolute path`,
+    );
+  }
+  // Two members that restart each other would do so in turns while their network is down.
+  const words = fenceArgs?.trim() ?? (isOurs && slots.length + openSlots !== 2 ? "--restart" : "");
+  const run = `fence_run=${isOurs ? `${FENCE_HOME}/${fence}` : plain(fence)}`;
+  return words === "" ? [run] : [run, `fence_run_args=${plain(words, /,/)}`];
+}
+
+function refuseConflicts(volume: Plan["volume"]): void {
+  const { mountpoint, meta, source, unit } = volume;
+  const isSame = (a: string, b: string) => realPath(devicePath(a)) === realPath(devicePath(b));
+  const other = definedVolumes().find((v) =>
+    v.source !== source && (isSame(v.mountpoint, mountpoint) || isSame(v.meta, meta))
+  );
+  if (other !== undefined) {
+    throw invalidValue(
+      `${other.source} mounts ${other.data} at ${other.mountpoint} already; setup --check examines that`,
+    );
+  }
+  checkNotCovered(mountpoint);
+  if (runningMount(volume) !== undefined && propertyOf(unit, "ActiveState").startsWith("activ")) {
+    return;
+  }
+  if (mountAt(realPath(mountpoint))?.target === realPath(mountpoint)) {
+    throw invalidValue(`${mountpoint}: something else than ${unit} is mounted there`);
+  }
+  const isUsable = !exists(mountpoint) ||
+    (Deno.statSync(mountpoint).isDirectory && [...Deno.readDirSync(mountpoint)].length === 0);
+  if (!isUsable) throw invalidValue(`${mountpoint}: is not an empty directory`);
+}
+
+/** Only the first host makes a key: a second key would split the cluster. */
+function newKey(isFirst: boolean): PlannedFile[] {
+  if (exists(`${CONFIG_DIR}/${KEY_FILE}`)) return [];
+  if (isFirst) {
+    return [{ name: KEY_FILE, text: `${randomBytes(32).toString("base64")}\n`, mode: 0o600 }];
+  }
+  throw invalidValue(
+    `${CONFIG_DIR}/${KEY_FILE} is missing, and the volume has been mounted: copy the key from another host, with scp -p`,
+  );
+}
+
+function ipmiFiles({ fence, controller, passwordFile }: Arguments): PlannedFile[] {
+  const files: PlannedFile[] = [];
+  if (fence !== "ipmi" && (controller ?? passwordFile) !== undefined) {
+    throw new UsageError("--controller and --password-file go with --fence ipmi only");
+  }
+  if (controller !== undefined) {
+    const pairs = controller.map((pair) => {
+      const [, address = "", name] = /^(.*)=(\w[\w.:-]*)$/.exec(pair) ?? [];
+      if (parseIpv4(address) === null) {
+        throw new UsageError(`--controller ${pair}: is not ADDRESS=NAME`);
+      }
+      return [address, name];
+    });
+    const twice = pairs.flat().find((word, i, all) => all.indexOf(word) !== i);
+    if (twice !== undefined) throw new UsageError(`--controller names ${twice} twice`);
+    files.push({
+      name: "bmc",
+      text: pairs.map((pair) => `${pair.join(" ")}\n`).join(""),
+      mode: 0o644,
+    });
+  }
+  if (passwordFile !== undefined) {
+    const [, password] = /^(.+)\n*$/.exec(textOf(passwordFile) ?? "") ?? [];
+    if (password === undefined) throw invalidValue(`${passwordFile}: is no file of one line`);
+    files.push({ name: "bmc.password", text: `${password}\n`, mode: 0o600 });
+  }
+  return files;
+}
+
+function mustWrite({ name, text }: PlannedFile, force: boolean): boolean {
+  const path = `${CONFIG_DIR}/${name}`, present = textOf(path);
+  if (present === null || present === text || force) return present !== text;
+  throw invalidValue(`${path}: differs from what these arguments mean; --force replaces it`);
+}
+
+/** Gives `use` a private directory that looks as CONFIG_DIR will. */
+export async function withPlannedFiles<T>(
+  { files }: Plan,
+  use: (dir: string) => Promise<T>,
+): Promise<T> {
+  const dir = Deno.makeTempDirSync({ prefix: "scoutfs-setup-" });
+  try {
+    for (const { name, text, mode } of files) {
+      Deno.writeTextFileSync(`${dir}/${name}`, text, { mode });
+    }
+    for (const { name } of exists(CONFIG_DIR) ? Deno.readDirSync(CONFIG_DIR) : []) {
+      if (!exists(`${dir}/${name}`)) Deno.symlinkSync(`${CONFIG_DIR}/${name}`, `${dir}/${name}`);
+    }
+    return await use(dir);
+  } finally {
+    Deno.removeSync(dir, { recursive: true });
+  }
+}

@@ -1,0 +1,29 @@
+/** Running the tools of systemd. */
+
+import { EIO } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+
+/** `said`: its output, or else its complaint. A missing tool fails. */
+export function ask(tool: string, ...args: string[]): { success: boolean; said: string } {
+  try {
+    const { success, stdout, stderr } = new Deno.Command(tool, { args }).outputSync();
+    return { success, said: new TextDecoder().decode(stdout.length > 0 ? stdout : stderr).trim() };
+  } catch (e) {
+    if (e instanceof Deno.errors.NotFound) {
+      return { success: false, said: `${tool} is not installed` };
+    }
+    throw e;
+  }
+}
+
+export const isEnabled = (unit: string): boolean => ask("systemctl", "is-enabled", unit).success;
+
+export const propertyOf = (unit: string, name: string): string =>
+  systemctl("show", "--value", "-p", name, unit);
+
+/** Throws FsError. */
+export function systemctl(...args: string[]): string {
+  const { success, said } = ask("systemctl", ...args);
+  if (success) return said;
+  throw new FsError(EIO, `systemctl ${args.join(" ")}: ${said.split("\n")[0]}`);
+}
