@@ -93,7 +93,7 @@ function linesOf(status: Status | BlindStatus): string[] {
 function unwatchedRows({ unwatched, health }: Status): string[][] {
   if (unwatched === 0 || (unwatched === null && health !== "ok")) return [];
   const who = unwatched === null
-    ? "any node hangs: the leader is"
+    ? "any node hangs: the leader cannot be asked from here, or is"
     : `${unwatched} of the nodes hang: they are`;
   return [["unknown:", `whether ${who} of the kernel module or an older version`]];
 }

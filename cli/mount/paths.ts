@@ -1,9 +1,10 @@
 /** The check that a mount point covers none of the host's own directories. */
 
-import { EINVAL } from "../../format/errno.ts";
+import { EINVAL, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { runtimeDir, stateDir } from "../../fs/sys/host_dirs.ts";
 import { realPath } from "../../fs/sys/paths.ts";
+import { errnoOfFailure } from "../terminal/output.ts";
 
 /** A mount over its own log or records would wait for itself whenever it writes them. */
 export function checkNotCovered(mountpoint: string): void {
@@ -15,5 +16,16 @@ export function checkNotCovered(mountpoint: string): void {
       EINVAL,
       `mount point ${mountpoint}: would cover ${dir}, which the mount needs; set ${variable}`,
     );
+  }
+}
+
+/** Throws an FsError that names `dir`, which the runtime's errors do not always do. */
+export function writingTo(dir: string, write: () => void): void {
+  try {
+    write();
+  } catch (e) {
+    const errno = errnoOfFailure(e);
+    if (errno === undefined) throw e;
+    throw new FsError(errno, `cannot keep the mount's records in ${dir}: ${strerror(errno)}`);
   }
 }

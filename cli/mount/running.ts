@@ -41,6 +41,7 @@ import { clusterAddress, vouchFor } from "./vouching.ts";
 import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
 import { Pulse } from "../../net/health/pulse.ts";
 import { keepPulsing } from "./health.ts";
+import { writingTo } from "./paths.ts";
 
 export interface MountParams {
   dataPath: string;
@@ -138,8 +139,11 @@ export class RunningMount {
       pruneRecords(this.#guarded, this.#records, this.#log);
       await vouchFor(this.#guarded, this.#records.deadForCluster(), this.#log);
       const address = clusterAddress(this.#guarded, this.#params.options);
-      this.#records.record(this.#rid, Deno.pid, address);
-      this.#publication.joining(this.#params.mountpoint, this.#params.options);
+      writingTo(stateDir(), () => this.#records.record(this.#rid, Deno.pid, address));
+      writingTo(
+        runtimeDir(),
+        () => this.#publication.joining(this.#params.mountpoint, this.#params.options),
+      );
       await this.#begin();
       this.#onReady();
       await this.#unlessFailed(this.#workers.said("fs", "unmounting"));
@@ -259,7 +263,7 @@ export class RunningMount {
     if (parting === "unanswered" && this.#makesRoom) {
       await this.#unlessFailed(Promise.race([workers.said("fs", "parted"), pause(LAST_WAIT_MS)]));
     }
-    if (!this.#leftUnfinished) this.#records.forget(this.#rid);
+    this.#forgetIfFinished();
     // On a block device umount(8) waits a moment for this: then nothing of the mount is left.
     workers.send("fs", { do: "released" });
     await this.#unlessFailed(workers.said("fs", "ended"));
@@ -304,7 +308,17 @@ export class RunningMount {
     this.#log(`error: mount ends: ${e instanceof Error ? e.message : e}`);
     this.#attachment.abort();
     await this.#attachment.release({ forced });
-    if (!this.#leftUnfinished) this.#records.forget(this.#rid);
+    this.#forgetIfFinished();
+  }
+
+  /** A record that stays does no harm, so a read-only disk does not spoil an unmount. */
+  #forgetIfFinished(): void {
+    try {
+      if (!this.#leftUnfinished) writingTo(stateDir(), () => this.#records.forget(this.#rid));
+    } catch (e) {
+      if (!(e instanceof FsError)) throw e;
+      this.#log(`warning: ${e.message}`);
+    }
   }
 
   /** Until they have, nobody may take this mount for stopped. */

@@ -35,10 +35,22 @@ export type Found =
   & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing" | "keyRefusals">>
   & Partial<Pick<ModuleMount, "controlDir" | "data">>;
 
+/** We do not trust another user's answers, and cannot reach another network namespace: its silence says nothing. */
+function canAsk(pid: number): boolean {
+  const [, uid] = /^Uid:\s+(\d+)/m.exec(readFile(`/proc/${pid}/status`) ?? "") ?? [];
+  try {
+    return [0, Deno.uid()].includes(Number(uid)) &&
+      Deno.readLinkSync(`/proc/${pid}/ns/net`) === Deno.readLinkSync("/proc/self/ns/net");
+  } catch {
+    return false; // It has ended, or is not ours to look at.
+  }
+}
+
 export function mountsOfHost(): Found[] {
   const all = new Map<string, Found>();
   for (const node of nodeRecords(runtimeDir())) {
-    all.set(node.name, { ...node, phase: isRunning(node.pid) ? "joining" : "dead" });
+    const watchedTerm = canAsk(node.pid) ? node.watchedTerm : undefined;
+    all.set(node.name, { ...node, watchedTerm, phase: isRunning(node.pid) ? "joining" : "dead" });
   }
   for (const record of allRecords(runtimeDir())) {
     const isServing = (record.phase ?? "serving") === "serving";

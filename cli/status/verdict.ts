@@ -37,7 +37,7 @@ export interface LocalMount {
   /** Of the server that it is connected to; 0: there is none; null: its version does not say. */
   readonly serverTerm: number | null;
   /** The leader of this term is known to be of a version that answers. */
-  readonly watchedTerm?: number;
+  readonly watchedTerm?: number | undefined;
 }
 
 export interface Facts {
@@ -312,7 +312,7 @@ function risksOf(facts: Facts): string[] {
   ];
 }
 
-function warningsOf(facts: Facts, { members, clients, concerns }: Findings): string[] {
+function warningsOf(facts: Facts, { leader, members, clients, concerns }: Findings): string[] {
   const { mount, census, report, whyNoDamage } = facts;
   const words: Partial<Record<Node["state"], string>> = { fencing: "being fenced" };
   const warnings = [...members, ...clients]
@@ -327,7 +327,9 @@ function warningsOf(facts: Facts, { members, clients, concerns }: Findings): str
   );
   if (mount.phase === "leaving") warnings.push("this mount is leaving the cluster");
   if (report?.server === "busy") {
-    warnings.push("the server was busy for over a second, or cannot read its metadata device");
+    warnings.push(
+      `the server at ${leader?.address} was busy for over a second, or cannot read its metadata device`,
+    );
   }
   if (census.finalizedLogTrees >= Math.max(LEAST_BACKLOG, BACKLOG_ROUNDS * census.mounts.length)) {
     warnings.push(`${census.finalizedLogTrees} log trees wait to be merged`);

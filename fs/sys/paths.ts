@@ -3,8 +3,9 @@
  * paths, and would act on another name.
  */
 
+import { EROFS } from "../../format/errno.ts";
 import { textOfBytes } from "../../format/text.ts";
-import { closeFd, cString, libc, O_CLOEXEC, O_EXCL, O_WRONLY, sysError } from "./libc.ts";
+import { closeFd, cString, errno, libc, O_CLOEXEC, O_EXCL, O_WRONLY, sysError } from "./libc.ts";
 
 const { symbols: calls } = Deno.dlopen("libc.so.6", {
   access: { parameters: ["buffer", "i32"], result: "i32" },
@@ -47,6 +48,11 @@ export function realPath(path: string): string {
 }
 
 export const exists = (path: string): boolean => calls.access(cString(path), 0) === 0;
+
+const W_OK = 2;
+
+export const isOnReadOnlyMount = (path: string): boolean =>
+  calls.access(cString(path), W_OK) !== 0 && errno() === EROFS;
 
 /**
  * Makes an empty file where there is none; with `mustBeNew` one that is there is EEXIST. It is private:

@@ -96,7 +96,9 @@ Deno.test("a leader whose metadata device is silent is a warning, until it answe
   const gone = "warning; the client at 10.0.1.2 is disconnected";
   assert.equal(
     verdict(await factsOf(c, own)),
-    `${gone}; the server was busy for over a second, or cannot read its metadata device`,
+    `${gone}; the server at 10.0.0.${
+      c.leader!.slot! + 1
+    }:42000 was busy for over a second, or cannot read its metadata device`,
   );
   resume();
   assert.equal(verdict(await factsOf(c, own)), gone);
