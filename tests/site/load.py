@@ -1,5 +1,6 @@
 """The load of the test site. `load.py write` makes files for ever and notes each in /var/ledger, as
-"closed PATH" or "synced PATH". `load.py check` reads paths, and prints those that are not whole."""
+"closed PATH" or "synced PATH". `load.py check` reads paths, and prints those that are not whole.
+Such a file may be missing, short or have zeros; the check fails if it holds any other byte."""
 
 import os
 import sys
@@ -30,8 +31,12 @@ def check():
     for path in sys.stdin.read().split():
         try:
             with open(path, "rb") as file:
-                if file.read() != contents(path):
-                    print(path)
+                found, written = file.read(), contents(path)
+            if found == written:
+                continue
+            if len(found) > len(written) or any(a not in (0, b) for a, b in zip(found, written)):
+                sys.exit(f"{path} holds bytes that were never written to it")
+            print(path)
         except FileNotFoundError:
             print(path)
 

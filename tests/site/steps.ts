@@ -15,6 +15,14 @@ import {
   type Way,
   withSite,
 } from "./site.ts";
+import {
+  closePort,
+  EVICT_SOON,
+  followersOf,
+  hangHost,
+  loseController,
+  splitOneWay,
+} from "./half_dead.ts";
 
 const ALL_WAYS: Way[] = ["unit", "fstab", "nofail"];
 
@@ -435,4 +443,69 @@ stepAlone("the package: fenced, the past, updatedb and removal", ["unit"], async
     grep -E 'fuse(blk)?.scoutfs' /etc/updatedb.conf /proc/mounts || true`;
   assert.equal(await host.sh(left), "");
   await until("no process is left", async () => !await host.succeeds("pgrep -x deno"));
+});
+
+Deno.test("half dead: a closed port, a hang, a one-way split and a dead controller", (t) =>
+  withSite({ hosts: ALL_WAYS, mountOptions: [EVICT_SOON] }, async (site) => {
+    for (const fault of [closePort, hangHost, splitOneWay, loseController]) {
+      assert.ok(
+        await t.step(fault.name, async () => {
+          await fault(site, (await followersOf(site))[0]);
+          await site.each((host) => host.until("scoutfs status"));
+        }),
+      );
+    }
+    await site.each((host) => host.poweroff());
+    await site.fsck();
+  }));
+
+stepAlone("the host's life: a late address, reloads, updates, isolate and full disks", [
+  "unit",
+  "fstab",
+], async (host, site) => {
+  await host.sh("sed -i s/10.77/10.78/ /etc/systemd/network/10-lan.network");
+  await host.reboot();
+  await host.until("test $(journalctl -b -t scoutfs | grep -c 'cannot mount.*cannot bind') -ge 2");
+  await host.sh("ip addr add 10.77.0.1/24 dev host0");
+  await host.mounted();
+  await host.until(
+    "systemctl is-active mnt-vol.mount; systemctl is-active scoutfs-order@scoutfs-archive.target",
+  );
+  const rid = await host.rid(),
+    units = () =>
+      host.sh(
+        "systemctl list-units --no-legend --plain 'scoutfs-order*' 'scoutfs*.timer' | cut -d' ' -f1",
+      );
+
+  assert.doesNotMatch(
+    await host.sh("systemctl daemon-reload; systemctl status mnt-vol.mount 2>&1"),
+    /changed on disk|scratch/,
+  );
+
+  const update = "lib=$(realpath /lib/*/libgcc_s.so.1); cp $lib $lib.new; mv $lib.new $lib";
+  assert.match(await host.sh(`${update}; needrestart -l -r a 2>&1`), /deferred:[^]*scoutfs@/);
+
+  const before = await units();
+  await host.sh("systemctl isolate multi-user.target");
+  assert.equal(await units(), before);
+
+  const state = "/var/lib/scoutfs",
+    said = await host.sh(`mount -o bind,ro ${state} ${state}
+    mount -o remount,size=$(df -k --output=used /run | tail -1 | xargs)k /run
+    echo kept >/mnt/vol/f; sync /mnt/vol/f; scoutfs status | tail -1; mount -o remount,size=500m /run`);
+  assert.match(said, /^warning: .*run.scoutfs is full.*lib.scoutfs is read-only/);
+  assert.equal(await host.rid(), rid);
+  await host.killMount();
+  await host.until(`journalctl -b -p err | grep '${state}.*Read-only'`);
+  await host.sh(`umount ${state}`);
+  await host.mounted();
+
+  await closeFiles(host);
+  await host.sh(
+    "sed -i s/10.78/10.77/ /etc/systemd/network/10-lan.network; systemctl isolate --no-block rescue.target",
+  );
+  await host.until("grep ': unmounted$' /run/scoutfs/mount.log");
+  await host.cutPower();
+  await site.boot();
+  await findFiles(host);
 });

@@ -11,7 +11,7 @@ import { bash, HOME } from "../systems.ts";
 import { Dice } from "./dice.ts";
 import { CACHE_MIB, requireHealth } from "./health.ts";
 import { History } from "./history.ts";
-import { hostEvent, killAgents } from "./host_faults.ts";
+import { closedPort, halfDeath, hostEvent, killAgents } from "./host_faults.ts";
 import { install } from "./installation.ts";
 import * as procedures from "./procedures.ts";
 import { type User, USERS } from "./project.ts";
@@ -20,6 +20,7 @@ import { fillTarget, loseBothTargets, loseTarget, rot } from "./target_faults.ts
 import { Targets } from "./targets.ts";
 import { runUser } from "./users.ts";
 import { type Step, World } from "./world.ts";
+import { EVICT_SOON, hangHost, loseController, splitOneWay } from "../half_dead.ts";
 
 const { DATA_BYTES, ...changes } = procedures;
 const PROCEDURES: Record<string, Step> = { ...changes, reclaimAndGoBack, undelete, loseVolume };
@@ -29,6 +30,10 @@ const HOST_FAULTS: Record<string, Step> = {
   cutPower: hostEvent("cut"),
   killMount: hostEvent("kill"),
   killAgents,
+  hangHost: halfDeath(hangHost),
+  splitOneWay: halfDeath(splitOneWay),
+  loseController: halfDeath(loseController),
+  closedPort,
 };
 const FAULTS: Record<string, Step> = {
   ...HOST_FAULTS,
@@ -119,7 +124,7 @@ export async function runCampaign(settings: Settings): Promise<void> {
   const name = `campaign${Deno.pid}`, ended = new AbortController();
   await using site = await Site.create(name, {
     hosts: ["unit", "fstab", "nofail"],
-    mountOptions: [`cache_size=${CACHE_MIB}M`],
+    mountOptions: [`cache_size=${CACHE_MIB}M`, EVICT_SOON],
     async beforeBoot(site) {
       await site.resizeDataDisk(DATA_BYTES.first);
       settings.beforeBoot?.(site);

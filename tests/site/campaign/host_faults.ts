@@ -5,7 +5,9 @@ import { pause } from "../../../fs/sys/pause.ts";
 import { Load } from "../load.ts";
 import { type Event, someHosts, strikeAndCheck } from "../rounds.ts";
 import { until } from "../site.ts";
-import type { Step } from "./world.ts";
+import type { Step, World } from "./world.ts";
+import { closePort, followersOf, type HalfDeath } from "../half_dead.ts";
+import { type Dice } from "./dice.ts";
 
 /** The users sync what they do, so the site's load is added, which mostly does not. */
 export const hostEvent = (event: Event): Step => async (world, dice) => {
@@ -27,12 +29,22 @@ export const hostEvent = (event: Event): Step => async (world, dice) => {
     const failed = (await host.journal(since, "-ocat", "_PID=1")).match(/^scoutfs.*: Failed .*/gm);
     assert.equal(failed, null, `${host.name}: a service did not end in good order: ${failed}`);
   }
-  await load.stop();
-  history.count("files of the load that were kept", load.kept.length);
-  history.count("excused: unsynced files of a mount that crashed", load.excused);
-  await world.administer(dice, "rm -rf /mnt/vol/load");
+  await endLoad(world, dice, load);
   for (const host of site.hosts) assert.deepEqual(await host.givenUp(), [], "systemd gave up");
 };
+
+export const halfDeath = (fault: HalfDeath): Step => async (world, dice) => {
+  const { site } = world,
+    victim = dice.pick(await followersOf(site)),
+    load = await Load.start(site);
+  await load.goesOn();
+  await world.hosts.strike([victim], () => fault(site, victim));
+  await load.check([victim]);
+  await endLoad(world, dice, load);
+};
+
+export const closedPort: Step = async ({ site }, dice) =>
+  await closePort(site, dice.pick(await followersOf(site)));
 
 /** No program may notice. */
 export const killAgents: Step = async (world, dice) => {
@@ -41,3 +53,11 @@ export const killAgents: Step = async (world, dice) => {
     await pause(dice.below(10_000));
   }
 };
+
+async function endLoad(world: World, dice: Dice, load: Load): Promise<void> {
+  const { history } = world;
+  await load.stop();
+  history.count("files of the load that were kept", load.kept.length);
+  history.count("excused: unsynced files of a mount that crashed", load.excused);
+  await world.administer(dice, "rm -rf /mnt/vol/load");
+}

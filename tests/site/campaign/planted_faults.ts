@@ -11,6 +11,27 @@ export interface PlantedFault {
 }
 
 export const PLANTED_FAULTS: Record<string, PlantedFault> = {
+  "hung-host-unseen": {
+    file: "net/server/term.ts",
+    right: "this.#guard(() => this.health.round());",
+    wrong: "",
+    symptom: /until status names the hung host/,
+    steps: ["hangHost"],
+  },
+  "failed-fencing-forgotten": {
+    file: "net/server/server.ts",
+    right: "this.#failures.add(failure);",
+    wrong: "void failure;",
+    symptom: /status (names|forgets) the failed fencing/,
+    steps: ["loseController"],
+  },
+  "closed-port-unseen": {
+    file: "net/health/responder.ts",
+    right: "unreachable |= 1 << slot",
+    wrong: "unreachable = 0",
+    symptom: /until status names the closed port/,
+    steps: ["closedPort"],
+  },
   "shutdown-kills-mount": {
     file: "packaging/scoutfs@.service",
     right: "KillMode=mixed",
@@ -20,7 +41,7 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   },
   "writers-give-up-waiting": {
     file: "fs/engine/write_throttle.ts",
-    right: "if (pause === Infinity && watch.isHopeless) return await this.#refuse();",
+    right: "if (pause === Infinity && this.#hopeless().length > 0) return await this.#refuse();",
     wrong: "if (pause === Infinity) return this.#end(next, noSpace());",
     symptom: /No space left on device|NT_STATUS_DISK_FULL|disk is full/,
     steps: ["loseBothTargets"],

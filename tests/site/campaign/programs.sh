@@ -92,6 +92,16 @@ calls_work() { python3 -IS "$here/calls.py" "$seed"; }
 
 work() {
   "${kind}_work"
+  finish
+}
+
+# After a crash, git asks its user to remove its lock files.
+unlock() { [ ! -d .git ] || find .git \( -name '*.lock' -o -name gc.pid \) -delete; }
+redo() { unlock; work; }
+# The interrupted work had committed.
+settle() { unlock; finish; }
+
+finish() {
   # The twin cannot know the times that the volume's kernel gave.
   find . -name .git -prune -o -type f -newermt 2020-01-01 -exec touch -d "@$((1000000000 + seed)).25" {} +
   [[ $PWD != /mnt/vol/* ]] || sync -f .

@@ -64,7 +64,9 @@ export class Project {
     } catch (e) {
       if (!(e instanceof Interrupted)) throw e;
       history.count("excused: programs on a host that went down");
-      await this.#recover(dice, this.lines.filter((line) => before.has(line)));
+      if (before.size > 0 && (this.kind === "git" || this.kind === "sqlite")) {
+        await this.#resume(dice, [...before], `${this.path} /site/${input} ${seed}`);
+      } else await this.#recover(dice, this.lines.filter((line) => before.has(line)));
     }
     await Deno.remove(`${shared}/${input}`, { recursive: true });
   }
@@ -76,6 +78,31 @@ export class Project {
     const { history } = this.world;
     history.count(verb === "show" ? "projects compared" : "projects requested and compared");
     history.count("MiB compared", parseInt(await bash(`du -sk ${this.twin}`)) / KIB);
+  }
+
+  /** git and SQLite must pass their own checks, and have all of the commit or none. They are then used on. */
+  async #resume(dice: Dice, before: readonly string[], args: string): Promise<void> {
+    const committed = (lines: readonly string[]) =>
+      lines.filter((line) => this.kind === "sqlite" || /^[0-9a-f]{40}$/.test(line)).join();
+    for (let isDone = false; !isDone;) {
+      const found = await this.#read(dice, `show ${this.path}`);
+      const isCommitted = committed(found) === committed(this.lines);
+      if (!isCommitted && committed(found) !== committed(before)) {
+        throw new Error(`${this.path} has neither its old nor its new state after a crash`);
+      }
+      requireNone(
+        this.path,
+        without(this.lines.filter((line) => before.includes(line)), found, "lacks"),
+      );
+      try {
+        await this.#inVolume(dice, `${isCommitted ? "settle" : "redo"} ${args}`);
+        isDone = true;
+      } catch (e) {
+        if (!(e instanceof Interrupted)) throw e;
+      }
+    }
+    await this.check(dice);
+    this.world.history.count("git and SQLite checked after a crash");
   }
 
   /** What the interrupted work would have left alone must be whole. The user then starts afresh. */
