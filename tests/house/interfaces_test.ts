@@ -34,6 +34,7 @@ const OURS = [
   "metarestore",
   "umount",
   "install-mount-helper",
+  "setup",
   "stats",
   "status",
   "top",
