@@ -173,6 +173,8 @@ export class Life {
       if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
     }
     await this.#stormOfReaders();
+    // Serving the last requests can find a bad copy, which the keeper has had no run to repair.
+    await runOnce(await openArchive(site.env()));
     await requireNothingToDo(site);
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
