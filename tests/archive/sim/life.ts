@@ -173,7 +173,7 @@ export class Life {
       if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
     }
     await this.#stormOfReaders();
-    // Serving the last requests can find a bad copy, which the keeper has had no run to repair.
+    // A run repairs before it stages. A bad copy that its staging finds is queued for the next run.
     await runOnce(await openArchive(site.env()));
     await requireNothingToDo(site);
     await this.#stageAll(site.disk, ["a", "b"]);
