@@ -199,6 +199,18 @@ export class Installation implements AsyncDisposable {
     this.agent = this.#start("agent", ["archive", "-c", this.config, "run"]);
   }
 
+  /** Runs `archive serve` on loopback, and gives its address to `work`. */
+  async withServer<T>(work: (url: string) => Promise<T>): Promise<T> {
+    const args = ["archive", "-c", this.config, "serve", "--listen", "127.0.0.1:0"];
+    const server = this.#start("server", args);
+    const log = () => Deno.readTextFileSync(`${this.dir}/server.log`);
+    const url = () => /serving at (\S+)\n/.exec(log())?.[1];
+    this.#commands.add(server);
+    await until("the server's start", () => !server.isRunning || url() !== undefined);
+    if (!server.isRunning) throw new Error(`the server has ended:\n${log()}`);
+    return await work(url()!).finally(() => server.end("SIGTERM"));
+  }
+
   /** Reading an offline file needs the agent. */
   async withAgent<T>(work: () => Promise<T>): Promise<T> {
     this.startAgent();

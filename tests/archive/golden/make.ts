@@ -7,9 +7,9 @@
  * that directory, so they owe nothing to the program.
  */
 
-import { system } from "../../helpers/installation.ts";
+import { sleep, system } from "../../helpers/installation.ts";
 import { listTree } from "../../helpers/tree_listing.ts";
-import { GoldenSite, type RestorePoint } from "./site.ts";
+import { GoldenSite, type RestorePoint, wlcg } from "./site.ts";
 import { IMPORTS, makeSources, StoredSources } from "./stored_sources.ts";
 
 const DAY_MS = 86_400_000, DAY_ZERO = Date.UTC(2024, 0, 1, 12);
@@ -30,10 +30,12 @@ ln docs/report data/report-link; ln -s ../docs/notes data/symlink; mkfifo data/f
 chown 1234:5678 docs/notes; chmod 640 docs/notes; chmod 2750 data
 setfattr -n user.colour -v blue docs/report`;
 
-const COMMON = `mount = "$DIR/mnt"\nspool = "$DIR/spool"\nsettle = "0s"\n`;
+const COMMON = `mount = "$DIR/mnt"\nspool = "$DIR/spool"\n`;
 
 class Maker extends GoldenSite {
   packSize = "1 MiB";
+  settle = "0s";
+  readonly named: Record<string, string> = {};
   readonly #points: RestorePoint[] = [];
   #config = "";
   #day = 0;
@@ -62,7 +64,8 @@ class Maker extends GoldenSite {
   }
 
   set(config: string, keep = "90d"): void {
-    this.configure(this.#config = `${COMMON}pack_size = "${this.packSize}"\n${config}`, keep, "1h");
+    this.#config = `${COMMON}settle = "${this.settle}"\npack_size = "${this.packSize}"\n${config}`;
+    this.configure(this.#config, keep, "1h");
   }
 
   /** Goes to the next day, on which users run `script` and the agent writes a point. */
@@ -101,7 +104,7 @@ class Maker extends GoldenSite {
   async finish(name: string): Promise<void> {
     await this.archive("verify");
     await this.unmount();
-    await this.store(name, { config: this.#config, points: this.#points });
+    await this.store(name, { config: this.#config, points: this.#points, named: this.named });
   }
 }
 
@@ -279,11 +282,73 @@ async function makeFormat3(m: Maker): Promise<void> {
   for (const name of ["lto", "sealed_lto"]) await m.archive("tape", "save", "--target", name);
 }
 
+/** The allowance is for five of the files in `asked`. */
+const WITH_ALLOWANCE = `target.a.directory = "$DIR/targets/a"
+[[rule]]
+path = "asked/**"
+copies = ["a"]
+stage_per_day = "40 KiB"
+[[rule]]
+copies = ["a"]
+`;
+
+/** Tokens, and a user's requests in each state. */
+async function askAsUser(m: Maker, url: string): Promise<void> {
+  const { named } = m;
+  for (const name of ["token", "revoked"]) {
+    const [{ id, token }] = (await m.archive("token", "1234")).objects<Record<string, string>>();
+    named[name] = token;
+    if (name === "revoked") await m.archive("token", "--revoke", id);
+  }
+  const ask = async (name: string, diskLifetime: string, ...names: string[]) => {
+    const files = names.map((one) => ({ path: `/asked/${one}`, diskLifetime }));
+    named[name] = (await wlcg(url, named.token, "stage", { files })).body.requestId;
+  };
+  await ask("done", "P3D", "/held", "let-go", "missing");
+  await ask("expired", "PT0S", "expired");
+  await ask("ended", "P3D", "ended");
+  await m.archive("run", "--once");
+  await wlcg(url, named.token, `release/${named.done}`, { paths: ["/asked/let-go"] });
+  await ask("cancelled", "P3D", "cancelled");
+  await m.archive("cancel", named.ended, named.cancelled);
+  await ask("queued", "P3D", "queued");
+}
+
+/** Requests, holds, tokens, allowances, stored configurations, and what else version 0.3 has added. */
+async function makeRequests(m: Maker): Promise<void> {
+  m.packSize = "16 MiB";
+  m.set(directories(["a"]));
+  await m.archive("init");
+  await m.archive("quota", "set", "--group", "5678", "--files", "10");
+  await m.day(`put docs/report 30000; setfattr -n user.colour -v blue docs/report
+    for f in held let-go expired ended cancelled queued; do put asked/$f 8192; done
+    put big/film 9000000`);
+  await m.archive("pin", `${m.mnt}/docs`);
+  m.set(WITH_ALLOWANCE);
+  await m.day("patch big/film 5000000 100");
+
+  await makeSources(m.dir);
+  await using _sources = await StoredSources.of(m.dir);
+  await system("sh", "-c", `mkdir ${m.mnt}/old; echo first >${m.mnt}/old/saved`);
+  // The second import finds nothing new, and notes that.
+  for (const _ of [1, 2]) await m.archive("import", ...IMPORTS.tree, `${m.mnt}/old/tree`);
+  await m.archive("run", "--once");
+  await m.release("big", "asked");
+  // A file that is saved by a rename, and whose name then waits for a copy.
+  m.settle = "10m";
+  m.set(WITH_ALLOWANCE);
+  await system("sh", "-c", `cd ${m.mnt}/old; echo second >new; mv new saved`);
+  // Only a running keeper writes its forecast of space.
+  await m.withAgent(() => sleep(10_000));
+  await m.withServer((url) => askAsUser(m, url));
+}
+
 const KINDS: Record<string, (m: Maker) => Promise<void>> = {
   directories: makeDirectories,
   media: makeMedia,
   format2: makeFormat2,
   format3: makeFormat3,
+  requests: makeRequests,
 };
 
 const [checkout, prefix, ...kinds] = Deno.args;

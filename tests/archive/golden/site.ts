@@ -19,6 +19,17 @@ export interface Facts {
   readonly config: string;
   /** The last one is what the volume has. */
   readonly points: readonly RestorePoint[];
+  /** The ids of stage requests and the bearer tokens, by the names that make.ts gives them. */
+  readonly named?: Readonly<Record<string, string>>;
+}
+
+/** A call of the WLCG Tape REST API; with a body it is a POST. */
+export async function wlcg(url: string, token: string, path: string, body?: object) {
+  const response = await fetch(`${url}/api/v1/${path}`, {
+    headers: { authorization: `Bearer ${token}` },
+    ...body && { method: "POST", body: JSON.stringify(body) },
+  });
+  return { status: response.status, body: JSON.parse(await response.text() || "null") };
 }
 
 /** `bucket.json`: key, headers and bytes in base64. */
