@@ -44,7 +44,7 @@ const endless = (name: string, work: () => Promise<unknown>): Job => (
  */
 export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean }> {
   const agent = agentOf(archive), stager = new Stager(agent);
-  const requests = servingRequests(chore(() => new RequestService(agent, stager).serveOnce()));
+  const requests = servingRequests(() => new RequestService(agent, stager).serveOnce());
   return { hasUnsettled: await keepOnce(agent, stager, requests) };
 }
 
@@ -72,7 +72,7 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
   const scheduler = new Scheduler([
     endless("listing waiters", () => stager.serveWaiters()),
     { name: "asking the keeper", run: chore(() => relay.step()), pace: { everyMs: 0 } },
-    servingRequests(chore(() => requests.step(member.servesRequests))),
+    servingRequests(() => requests.step(member.servesRequests)),
     {
       name: "asking targets",
       run: chore((agent) => recheckTargets(agent, member)),

@@ -52,6 +52,8 @@ export const POLL = {
   newWaiters: { share: 1 / 20, leastMs: 10, mostMs: 30 },
   /** For a program that waits for data which cannot be staged now. */
   blockedReader: { share: 1 / 4, leastMs: 250, mostMs: 30 * SECOND },
+  /** For a user who waits for her request. */
+  request: { share: 1 / 10, leastMs: 50, mostMs: 5 * SECOND },
   thaw: { share: 1 / 10, leastMs: SECOND, mostMs: 5 * MINUTE },
   /** For copying while the device stays full and nobody writes, which can last for weeks. */
   fullDevice: { share: 1 / 4, leastMs: 0, mostMs: 10 * SECOND },

@@ -1,6 +1,7 @@
 /** Reaches the stage requests of a volume: root in the volume itself, any other user through the agent. */
 
 import { basename, dirname, resolve } from "node:path";
+import { POLL, pollAfter } from "../../base/pauses.ts";
 import type { AskedPath, Requests, RequestStatus } from "../../service/requests/api.ts";
 import { isOver } from "../../service/requests/api.ts";
 import { ECONNREFUSED, ECONNRESET, EINVAL, EXDEV } from "../../../format/errno.ts";
@@ -11,8 +12,6 @@ import { isVolume, physical, volumeOf } from "./ask.ts";
 import type { Context } from "../context.ts";
 import { systemWallClock } from "../wall_clock.ts";
 
-/** The pause between two looks at a request is a tenth of the wait so far, within these bounds. */
-const POLL = { leastMs: 50, mostMs: 5000, share: 1 / 10 };
 const DIRECTORIES_KEPT = 10_000;
 
 export interface Connection extends AsyncDisposable {
@@ -107,7 +106,6 @@ export async function* watch(
     );
     yield status;
     if (status !== null && isOver(status)) return;
-    const share = (performance.now() - began) * POLL.share;
-    await clock.sleep(Math.min(Math.max(POLL.leastMs, share), POLL.mostMs));
+    await clock.sleep(pollAfter(POLL.request, performance.now() - began));
   }
 }

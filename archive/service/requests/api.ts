@@ -44,7 +44,7 @@ export interface RequestStatus {
   readonly id: string;
   readonly uid: number;
   /**
-   * - `queued`: no agent has begun it.
+   * - `queued`: no agent has begun it. With an `obstacle`, it waits for room in a share.
    * - `done`: each file has arrived, failed or was cancelled, and those that have arrived are held.
    * - `expired`: it was done, and its hold has ended.
    */
@@ -70,7 +70,7 @@ export interface RequestStatus {
 export interface Requests {
   /**
    * Resolves when the request is durable. A bad path fails alone. ENOSPC, EDQUOT, E2BIG or EINVAL: the
-   * request is past a limit, and nothing is recorded.
+   * request is past a limit, and nothing is recorded. One that would fit an empty share waits its turn.
    */
   submit(
     paths: Iterable<AskedPath> | AsyncIterable<AskedPath>,
@@ -84,7 +84,7 @@ export interface Requests {
   files(id: string): AsyncIterable<RequestedFile>;
   /**
    * Ends the staging and the hold: of all files, or of those that `files` calls by these paths. EINVAL,
-   * and no effect, if one of them is not of the request.
+   * and no effect, if one of them is not of the request. Duplicate slashes make no difference.
    */
   cancel(id: string, paths?: readonly string[]): Promise<void>;
   /** Cancels it, and drops it from the list. */

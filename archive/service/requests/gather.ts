@@ -10,11 +10,9 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { InodeSet } from "../../stored/catalog/inode_set.ts";
 import { mayList, mayRead, pathError, type Viewer } from "../query/access.ts";
-import { bytesLacking } from "../../transfer/stage/stage_file.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
-import { holdLookup } from "../../stored/state/requests.ts";
-import type { Demand } from "./limits.ts";
+import { type Demand, spaceToHold } from "./limits.ts";
 import { NewList } from "./list.ts";
 import { rightsOf } from "./paths.ts";
 
@@ -33,13 +31,7 @@ export class Gathering {
   readonly asked = { files: 0, bytes: 0 };
   /** What is to be fetched. */
   readonly offline = { files: 0, bytes: 0 };
-  readonly demand = {
-    files: 0,
-    offlineFiles: 0,
-    space: 0,
-    newSpace: 0,
-    newSpaceOfUser: 0,
-  } satisfies Demand;
+  readonly demand = { files: 0, offlineFiles: 0, space: 0 } satisfies Demand;
   readonly #seen = new InodeSet();
   readonly #dirs: { ino: number; shown: string }[] = [];
 
@@ -77,7 +69,7 @@ export class Gathering {
   }
 
   async #addBatch(named: readonly Named[], areBelow: boolean): Promise<void> {
-    const { archive, viewer, demand } = this, files: InodeInfo[] = [];
+    const { archive, demand } = this, files: InodeInfo[] = [];
     archive.signal.throwIfAborted();
     for (const { shown, found, isListed } of named) {
       const failure = found instanceof FsError ? found.message : this.#failureOf(found, isListed);
@@ -99,17 +91,13 @@ export class Gathering {
       });
       if (isNew) files.push(found);
     }
-    const holdersOf = await holdLookup(archive, files);
     for (const info of files) {
-      const space = info.onlineBlocks * SM_SIZE + bytesLacking(info), found = holdersOf(info);
+      const space = spaceToHold(info);
       if (info.offlineBlocks > 0) demand.offlineFiles = ++this.offline.files;
       this.offline.bytes += Math.min(info.size, info.offlineBlocks * SM_SIZE);
       // It will fail by itself.
       if (space > this.options.deviceBytes) continue;
-      const holders = found instanceof FsError ? [] : found.filter(({ head }) => head.hasShare);
       demand.space += space;
-      if (holders.length === 0) demand.newSpace += space;
-      if (!holders.some(({ head }) => head.uid === viewer.uid)) demand.newSpaceOfUser += space;
     }
     await this.check(demand);
   }

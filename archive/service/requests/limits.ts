@@ -2,12 +2,15 @@
  * How much requests may ask for and hold. Each record adds its files and its space to totals that the
  * volume keeps for each user, so a check reads no records.
  *
- * Invariant: a file that two requests hold counts for both, so the totals are never too low. A request is
- * refused only for files that are not held yet.
+ * Invariant: the totals of space are never too low. They count a file for each request that names it, also
+ * after it was let go. So they can only show that a request fits; otherwise shares.ts counts exactly.
  */
 
+import { SM_SIZE } from "../../../format/constants.ts";
 import { E2BIG, EDQUOT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { bytesLacking } from "../../transfer/stage/stage_file.ts";
 import type { Archive } from "../../stored/state/home.ts";
 
 /** Not `totl.archive.`: a keeper of 5cb9a8d removes all such attributes but the tallies of packs. */
@@ -22,16 +25,11 @@ export interface Demand {
   readonly files: number;
   readonly offlineFiles: number;
   readonly space: number;
-  /** Of the files that no request holds yet within a share. */
-  readonly newSpace: number;
-  /** Of those that no request of its user holds. */
-  readonly newSpaceOfUser: number;
 }
 
 interface Usage {
   requests: number;
   files: number;
-  space: number;
 }
 
 export interface Usages {
@@ -44,32 +42,50 @@ export const filesTotal = (uid: number): string => `${TOTAL}${TOTALS}.${FILES}.$
 /** On a record until its holds end. */
 export const spaceTotal = (uid: number): string => `${TOTAL}${TOTALS}.${SPACE}.${uid}`;
 
-/**
- * `own`: of a request that is recorded already, and is left out. `share`: what one user can hold. More
- * than that comes from asking twice for the same files, and must not keep the others out.
- */
-export async function usagesOf(
-  { volume }: Archive,
-  uid: number,
-  { own, share = Infinity }: { own?: Demand | undefined; share?: number } = {},
-): Promise<Usages> {
-  const none = () => ({ requests: 0, files: 0, space: 0 }), ofUser = none(), ofAll = none();
-  const users = new Map([[uid, ofUser]]);
-  if (own) Object.assign(ofUser, { requests: -1, files: -own.files, space: -own.space });
-  for await (const totals of volume.totals(TOTALS, FILES, SPACE)) {
-    for (const { name: [, kind, user], total, count } of totals) {
-      const usage = users.get(Number(user)) ?? none();
-      users.set(Number(user), usage);
-      usage[kind === FILES ? "files" : "space"] += Number(total);
-      if (kind === FILES) usage.requests += Number(count);
+/** `own`: of a request that is recorded already, and is left out. */
+export async function usagesOf({ volume }: Archive, uid: number, own?: Demand): Promise<Usages> {
+  const ofUser = { requests: own ? -1 : 0, files: own ? -own.files : 0 }, ofAll = { ...ofUser };
+  for await (const totals of volume.totals(TOTALS, FILES, FILES)) {
+    for (const { name: [, , user], total, count } of totals) {
+      for (const usage of Number(user) === uid ? [ofUser, ofAll] : [ofAll]) {
+        usage.files += Number(total);
+        usage.requests += Number(count);
+      }
     }
   }
-  for (const [user, { requests, files, space }] of users) {
-    ofAll.requests += requests;
-    ofAll.files += files;
-    ofAll.space += user === 0 ? space : Math.min(space, share);
-  }
   return { ofUser, ofAll };
+}
+
+export const spaceToHold = (info: InodeInfo): number =>
+  info.onlineBlocks * SM_SIZE + bytesLacking(info);
+
+export interface ShareLimit {
+  readonly bytes: number;
+  /** For messages. */
+  readonly whose: string;
+  readonly errno: number;
+}
+
+export function shareLimits({ policy }: Archive, uid: number, deviceBytes: number) {
+  const { perUser, total } = policy.requests, bytes = uid === 0 ? Infinity : perUser * deviceBytes;
+  return {
+    ofUser: { bytes, whose: "your requests", errno: EDQUOT },
+    ofAll: { bytes: total * deviceBytes, whose: "all requests together", errno: ENOSPC },
+  } satisfies Record<string, ShareLimit>;
+}
+
+/** The users whose recorded requests all fit into the shares together, whatever the others are given. */
+export async function usersWithRoom(archive: Archive): Promise<Set<number>> {
+  const { total: deviceBytes } = await archive.volume.dataSpace(), users = new Set<number>();
+  let sum = 0;
+  for await (const totals of archive.volume.totals(TOTALS, SPACE, SPACE)) {
+    for (const { name: [, , user], total } of totals) {
+      const { ofUser, ofAll } = shareLimits(archive, Number(user), deviceBytes);
+      if ((sum += Math.min(Number(total), ofUser.bytes)) > ofAll.bytes) return new Set();
+      if (total <= ofUser.bytes) users.add(Number(user));
+    }
+  }
+  return users;
 }
 
 /** It ends when its files are online, and brings no more online than a reader could. */
@@ -79,7 +95,7 @@ export const needsNoShare = (
   { files, offlineFiles }: Demand,
 ): boolean => keepMs === 0 && (uid === 0 || files === 1 || offlineFiles === 0);
 
-const mib = (bytes: number, round = Math.floor): string => `${round(bytes / 2 ** 20)} MiB`;
+export const mib = (bytes: number, round = Math.floor): string => `${round(bytes / 2 ** 20)} MiB`;
 
 /** Of the numbers of requests and files. */
 export function countRefusal(uid: number, { files }: Demand, usages: Usages): FsError | null {
@@ -103,24 +119,19 @@ export function countRefusal(uid: number, { files }: Demand, usages: Usages): Fs
   return null;
 }
 
+/** Of a request that would not fit even if it were the only one. */
 export function spaceRefusal(
-  { policy: { requests } }: Archive,
+  archive: Archive,
   { uid, keepMs, deviceBytes }: { uid: number; keepMs: number; deviceBytes: number },
   demand: Demand,
-  { ofUser, ofAll }: Usages,
 ): FsError | null {
   const needs = `the files do not fit: they need at least ${mib(demand.space, Math.ceil)}`;
   if (demand.space > deviceBytes) {
     return new FsError(ENOSPC, `${needs}, and the data device has ${mib(deviceBytes)}`);
   }
   if (needsNoShare(uid, keepMs, demand)) return null;
-  const mostOfUser = uid === 0 ? Infinity : requests.perUser * deviceBytes;
-  if (demand.newSpaceOfUser > 0 && ofUser.space + demand.newSpaceOfUser > mostOfUser) {
-    const left = mib(Math.max(0, mostOfUser - ofUser.space));
-    return new FsError(EDQUOT, `${needs}, and your requests may hold only ${left} more`);
-  }
-  const most = requests.total * deviceBytes;
-  if (demand.newSpace === 0 || ofAll.space + demand.newSpace <= most) return null;
-  const left = mib(Math.max(0, most - ofAll.space));
-  return new FsError(ENOSPC, `${needs}, and all requests together may hold only ${left} more`);
+  const limit = Object.values(shareLimits(archive, uid, deviceBytes))
+    .find(({ bytes }) => demand.space > bytes);
+  if (limit === undefined) return null;
+  return new FsError(limit.errno, `${needs}, and ${limit.whose} may hold only ${mib(limit.bytes)}`);
 }

@@ -11,9 +11,10 @@ import { ENOENT } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { newId } from "../../base/env.ts";
+import { DAY_MS } from "../../base/policy/units.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll, changeOne, describeOne } from "../../stored/state/inodes.ts";
-import type { RequestRecord } from "../../stored/state/requests.ts";
+import { MOST_STAGING_MS, type RequestRecord } from "../../stored/state/requests.ts";
 import type { RequestedFile } from "./api.ts";
 
 /** An entry's number is its part's times this, and its index there. */
@@ -30,6 +31,11 @@ export interface Entry extends Pick<RequestedFile, "path" | "ino" | "bytes" | "w
 export type Note = Pick<RequestedFile, "reason"> & {
   readonly state: "online" | "failed" | "cancelled";
 };
+
+export function noteOfLate(obstacle: string | null): Note {
+  const late = `it has not come in ${MOST_STAGING_MS / DAY_MS} days`;
+  return { state: "failed", reason: obstacle === null ? late : `${late}: ${obstacle}` };
+}
 
 /** `shared`: so many characters of the path are those of the entry before. */
 type StoredEntry = [

@@ -109,3 +109,5 @@ export async function resolvePaths(
   }
   return walks.map(({ failure, line }) => failure ?? line.at(-1)!);
 }
+
+export const withSingleSlashes = (path: string): string => path.replace(/\/{2,}/g, "/");

@@ -14,7 +14,6 @@ import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { Folder } from "../../transfer/nodes/folder.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import type { Viewer } from "../query/access.ts";
-import { GRACE_MS } from "../../transfer/space/release.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
 import {
   changeAll,
@@ -24,18 +23,18 @@ import {
   ensure,
   millisecondsOf,
 } from "../../stored/state/inodes.ts";
-import { RELEASABLE, REQUESTS } from "../../stored/state/queues.ts";
+import { REQUESTS } from "../../stored/state/queues.ts";
 import {
   fieldName,
   fieldsOf,
   holdEndOf,
-  holdName,
   lockAsOwner,
   requestOf,
   type RequestRecord,
   REQUESTS_FOLDER,
 } from "../../stored/state/requests.ts";
 import { Gathering, type Named } from "./gather.ts";
+import { removeHolds } from "./holds.ts";
 import {
   countRefusal,
   type Demand,
@@ -70,7 +69,7 @@ export async function* allRequests(archive: Archive): AsyncIterable<RequestRecor
 }
 
 /** Makes a change durable, and has the agents look at the queue now. */
-async function announce({ volume, home, random }: Archive): Promise<void> {
+export async function announce({ volume, home, random }: Archive): Promise<void> {
   await home.set("requests.changed", newId(random));
   await volume.sync();
 }
@@ -85,6 +84,8 @@ export interface OwnedRequest extends AsyncDisposable {
 export interface Terms {
   readonly recursive: boolean;
   readonly keepMs: number;
+  /** Hears how many files were found so far, and throws to refuse the request. */
+  readonly onFound?: ((files: number) => void) | undefined;
 }
 
 /** Reads all that is asked for, and records nothing. Throws if it is past a limit. */
@@ -92,24 +93,24 @@ export async function gather(
   archive: Archive,
   viewer: Viewer,
   batches: AsyncIterable<readonly Named[]>,
-  { recursive, keepMs }: Terms,
+  { recursive, keepMs, onFound }: Terms,
 ) {
   const { uid } = viewer, { mostKeepMs } = archive.policy.requests;
   if (!(Number.isSafeInteger(keepMs) && keepMs >= 0 && keepMs <= mostKeepMs)) {
     throw new FsError(EINVAL, `files can be kept for at most ${mostKeepMs / 1000} seconds`);
   }
   const { total: deviceBytes } = await archive.volume.dataSpace();
-  const share = archive.policy.requests.perUser * deviceBytes;
-  let usages = await usagesOf(archive, uid, { share }), hasForgotten = false;
+  let usages = await usagesOf(archive, uid), hasForgotten = false;
   const check = async (demand: Demand, own?: Demand) => {
-    if (own) usages = await usagesOf(archive, uid, { own, share });
+    onFound?.(demand.files);
+    if (own) usages = await usagesOf(archive, uid, own);
     if (countRefusal(uid, demand, usages) !== null && !hasForgotten) {
       hasForgotten = true;
       await forgetEnded(archive);
-      usages = await usagesOf(archive, uid, { own, share });
+      usages = await usagesOf(archive, uid, own);
     }
     const refusal = countRefusal(uid, demand, usages) ??
-      spaceRefusal(archive, { uid, keepMs, deviceBytes }, demand, usages);
+      spaceRefusal(archive, { uid, keepMs, deviceBytes }, demand);
     if (refusal !== null) throw refusal;
   };
   const gathering = new Gathering(archive, viewer, { recursive, deviceBytes }, check);
@@ -154,7 +155,7 @@ export async function createRequest(
     [spaceTotal(uid), `${demand.space}`] as const,
   ];
   await changeOne(volume, { ino, set });
-  // Of two requests that only fit alone, at least one now sees the other.
+  // Of two requests that together are too many, at least one now sees the other.
   await checkAgain();
   await list.store(archive, ino);
   const [record] = await readRequests(archive, [ino]), owned = stack.move();
@@ -182,19 +183,6 @@ function ending(record: RequestRecord, now: number, isForgotten: boolean): Inode
 export async function endRequest(archive: Archive, record: RequestRecord, isForgotten: boolean) {
   await changeAll(archive.volume, [ending(record, archive.clock.now(), isForgotten)]);
   await announce(archive);
-}
-
-/** Takes a request's hold off files. Those that releasing has put off until its end are due again. */
-export async function removeHolds(archive: Archive, record: number, inos: readonly number[]) {
-  const { volume, clock } = archive, name = holdName(record), now = clock.now();
-  const infos = await describeReadable(volume, inos.filter((ino) => ino !== 0));
-  const changes = infos.filter(({ xattrs }) => xattrs.has(name)).map((info) => {
-    const late = RELEASABLE.entriesOf(info)
-      .filter((entry) => RELEASABLE.placeOf(entry) > now + GRACE_MS);
-    const set = late.length > 0 ? [RELEASABLE.entry(now)] : [];
-    return { ino: info.ino, set, remove: [...late, name] };
-  });
-  await changeAll(volume, changes);
 }
 
 /** Of a request that has ended. It also takes one whose list was never finished. */
@@ -232,16 +220,20 @@ export async function sweepRecords(archive: Archive): Promise<void> {
   }
 }
 
+/** Those that are neither done nor cancelled. */
+export async function* openRequests(archive: Archive): AsyncIterable<RequestRecord> {
+  for await (const entries of REQUESTS.walk(archive.volume, OPEN)) {
+    const records = await readRequests(archive, entries.map(({ ino }) => ino));
+    yield* records.filter((one) => one.cancelledAt === undefined && !one.progress?.completedAt);
+  }
+}
+
 /** What the requests that have not ended still wait for. */
 export async function waitingInRequests(archive: Archive) {
   const waiting = { files: 0, bytes: 0 };
-  for await (const entries of REQUESTS.walk(archive.volume, OPEN)) {
-    for (const record of await readRequests(archive, entries.map(({ ino }) => ino))) {
-      const { head: { asked }, progress, cancelledAt } = record;
-      if (cancelledAt !== undefined || progress?.completedAt) continue;
-      for (const key of ["files", "bytes"] as const) {
-        waiting[key] += asked[key] - (progress ? progress.online[key] + progress.failed[key] : 0);
-      }
+  for await (const { head: { asked }, progress } of openRequests(archive)) {
+    for (const key of ["files", "bytes"] as const) {
+      waiting[key] += asked[key] - (progress ? progress.online[key] + progress.failed[key] : 0);
     }
   }
   return waiting;

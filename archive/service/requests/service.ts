@@ -1,21 +1,25 @@
 /**
- * An agent's work for requests: it stages those that are open, takes the holds off the files of those
- * that have ended, and a day later removes their records.
+ * An agent's work for requests: it admits those whose turn has come, stages those that are open, takes the
+ * holds off the files of those that have ended, and a day later removes their records.
  *
  * Invariant: it keeps nothing but pauses in memory. A request's record says what is to be done.
  */
 
 import { FairSlots } from "../../base/fair_slots.ts";
+import { type JobResult, NOTHING_DONE, stoppedBy } from "../../base/job_result.ts";
+import { BACKOFF, backoff, restAfter, SHARE } from "../../base/pauses.ts";
 import { type Agent, renewedAgent } from "../../transfer/agent.ts";
 import type { Tell } from "../../stored/copies/survey.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import type { Stager } from "../../transfer/stage/stager.ts";
-import { MAX_PAUSE_MS } from "../../transfer/stage/waits.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import { REQUESTS } from "../../stored/state/queues.ts";
 import { holdEndOf, isAbandoned, type RequestRecord } from "../../stored/state/requests.ts";
+import { removeStrayHolds, requeueUnheld } from "./holds.ts";
+import { usersWithRoom } from "./limits.ts";
 import { clearRequest, OPEN, readRequests, removeRequest, sweepRecords } from "./records.ts";
 import { Serving } from "./serving.ts";
+import { admitRequests, awaitsAdmission } from "./shares.ts";
 
 /** Between two calls of `step`. */
 export const STEP_MS = 500;
@@ -23,8 +27,10 @@ export const STEP_MS = 500;
 const PROGRESS_STEPS = 2, LOOK_STEPS = 20;
 /** An ended request can be asked about for so long. */
 const KEPT_MS = DAY_MS;
-/** A request whose files have to wait spends a tenth of the time on reading its list again. */
-const READING_REST = 9;
+/** A jump of the clock during a scan must not make its rest endless. */
+const MOST_TOOK_MS = 300_000;
+/** The end of one request can admit another, and `serveOnce` must end while users go on asking. */
+const MOST_LOOKS = 4;
 const READ_AT_ONCE = 4;
 
 /** Ends the work for one request. No `FsError`, so that nothing takes it for a failure. */
@@ -45,6 +51,44 @@ interface Task {
   thrown: { error: unknown } | null;
 }
 
+/** Work that reads many files. It runs beside the steps, and keeps to its share of the time. */
+class Scan {
+  isDue = false;
+  thrown: Task["thrown"] = null;
+  #running: { end: AbortController; done: Promise<void> } | null = null;
+  #restMs = 0;
+
+  constructor(
+    private readonly share: number,
+    private readonly work: (agent: Agent) => Promise<void>,
+  ) {}
+
+  step(first: Agent): void {
+    if (this.#running === null && (this.#restMs -= STEP_MS) <= 0 && this.isDue) this.run(first);
+  }
+
+  /** It never rejects. */
+  run(first: Agent): Promise<void> {
+    const agent = renewedAgent(first), began = agent.clock.now(), end = new AbortController();
+    const finish = (thrown: Task["thrown"]) => {
+      this.thrown = end.signal.aborted ? null : thrown;
+      this.#restMs = restAfter(Math.min(agent.clock.now() - began, MOST_TOOK_MS), this.share);
+      this.#running = null;
+    };
+    this.isDue = false;
+    const done = this.work({ ...agent, signal: end.signal })
+      .then(() => finish(null), (error) => finish({ error }));
+    this.#running = { end, done };
+    return done;
+  }
+
+  async stop(): Promise<void> {
+    this.#running?.end.abort(STOPPED);
+    await this.#running?.done;
+    this.thrown = null;
+  }
+}
+
 export class RequestService implements AsyncDisposable {
   /** By the inode of the record. */
   readonly #tasks = new Map<number, Task>();
@@ -52,12 +96,23 @@ export class RequestService implements AsyncDisposable {
   #steps = 0;
   /** The value of `requests.changed` at the last look. Undefined: a look is due. */
   #seen: string | null | undefined;
+  /** Whether a task has ended since the last result. */
+  #hasProgressed = false;
+  /** The records that wait for admission. Looks need not read them, since `#admission` does. */
+  #waiting = new Set<number>();
+  readonly #admission = new Scan(SHARE.repeated, async (agent) => {
+    const waiting = await admitRequests(agent);
+    if (!this.#waiting.isSubsetOf(waiting)) this.#seen = undefined;
+    this.#waiting = waiting;
+  });
+  readonly #requeueing = new Scan(SHARE.estimate, requeueUnheld);
+  readonly #scans = [this.#admission, this.#requeueing];
 
   constructor(private readonly first: Agent, private readonly stager: Stager) {}
 
-  /** `isServing`: this agent is the one to do that now. It throws while the work for a request fails. */
-  async step(isServing: boolean): Promise<void> {
-    if (!isServing) return await this[Symbol.asyncDispose]();
+  /** `isServing`: this agent is the one to do that now. */
+  async step(isServing: boolean): Promise<JobResult> {
+    if (!isServing) return await this[Symbol.asyncDispose]().then(() => NOTHING_DONE);
     const changed = await this.first.home.get("requests.changed"), step = ++this.#steps;
     if (changed !== this.#seen || step % LOOK_STEPS === 0) {
       this.#seen = changed;
@@ -68,24 +123,32 @@ export class RequestService implements AsyncDisposable {
       if (task.running === null && (task.restMs -= STEP_MS) <= 0) this.#begin(ino, task);
       else if (task.running && step % PROGRESS_STEPS === 0) await task.serving?.writeProgress();
     }
-    this.#throwFailure();
+    this.#requeueing.isDue ||= step % LOOK_STEPS === 0;
+    for (const scan of this.#scans) scan.step(this.first);
+    return this.#result();
   }
 
   /** Tries each request that is due, and waits for that. */
-  async serveOnce(): Promise<void> {
+  async serveOnce(): Promise<JobResult> {
     await sweepRecords(this.first);
-    // The second time for what comes after staging.
-    for (let looks = 0; looks < 2 && this.#seen === undefined; looks++) {
+    for (let looks = 0; looks < MOST_LOOKS && this.#seen === undefined; looks++) {
       this.#seen = null;
       await this.#look();
+      if (this.#admission.isDue) await this.#admission.run(this.first).then(() => this.#look());
       for (const [ino, task] of this.#tasks) if (task.tries === 0) this.#begin(ino, task);
       await Promise.all(this.#tasks.values().map(({ running }) => running));
     }
-    this.#throwFailure();
+    await this.#requeueing.run(this.first);
+    return this.#result();
   }
 
-  #throwFailure(): void {
-    for (const { thrown } of this.#tasks.values()) if (thrown !== null) throw thrown.error;
+  #result(): JobResult {
+    const progress = this.#hasProgressed ? "some" : "none";
+    const problems = [...this.#tasks.values(), ...this.#scans]
+      .flatMap(({ thrown }) => thrown === null ? [] : stoppedBy("stage requests")(thrown.error));
+    this.#hasProgressed = false;
+    // They share one alert.
+    return { progress, problems: problems.slice(0, 1) };
   }
 
   async #look(): Promise<void> {
@@ -93,16 +156,26 @@ export class RequestService implements AsyncDisposable {
     for await (const entries of REQUESTS.due(volume, clock.now(), policy.requests.mostKeepMs)) {
       const inos = new Set<number>();
       for (const { ino, seq } of entries) {
+        if (seq === OPEN && this.#waiting.has(ino)) continue;
         const task = this.#tasks.get(ino);
         if (task?.entries.includes(REQUESTS.entry(seq)[0])) continue;
         if (task !== undefined) this.#stop(ino, task);
         if (!this.#tasks.has(ino)) inos.add(ino);
       }
-      for (const record of await readRequests(agent, [...inos])) {
+      const records = await readRequests(agent, [...inos]);
+      const isNew = (record: RequestRecord) =>
+        record.owner === undefined && awaitsAdmission(record);
+      const withRoom = records.some(isNew) ? await usersWithRoom(agent) : new Set();
+      for (const record of records) {
+        if (isNew(record) && !withRoom.has(record.head.uid)) {
+          this.#waiting.add(record.info.ino);
+          continue;
+        }
         const task = await this.#taskFor(agent, record);
         if (task !== null) this.#tasks.set(record.info.ino, task);
       }
     }
+    this.#admission.isDue = this.#waiting.size > 0;
   }
 
   #stop(ino: number, task: Task): void {
@@ -135,7 +208,9 @@ export class RequestService implements AsyncDisposable {
     }
     const isOpen = cancelledAt === undefined && !progress?.completedAt;
     if (isForgotten || (!isOpen && holdEnd + KEPT_MS <= now)) return removal;
-    if (!isOpen && cancelledAt === undefined && now < holdEnd) return task(() => dueAt(holdEnd));
+    if (!isOpen && cancelledAt === undefined && now < holdEnd) {
+      return task(() => inTurn(() => removeStrayHolds(agent, record)).then(() => dueAt(holdEnd)));
+    }
     if (!isOpen) {
       return task(() =>
         inTurn(() => clearRequest(agent, record)).then(() => dueAt(holdEnd + KEPT_MS))
@@ -157,8 +232,9 @@ export class RequestService implements AsyncDisposable {
   #begin(ino: number, task: Task): void {
     task.running = this.#try(task).then((isOver) => {
       task.running = null;
-      const pause = Math.min(STEP_MS * 2 ** task.tries++, MAX_PAUSE_MS);
-      task.restMs = pause + READING_REST * (task.serving?.readMs ?? 0);
+      task.restMs = backoff(BACKOFF.waitingFiles, ++task.tries) +
+        restAfter(task.serving?.readMs ?? 0, SHARE.background);
+      this.#hasProgressed ||= isOver;
       if (!isOver && !task.end.signal.aborted) return;
       this.#tasks.delete(ino);
       // Its record is still due: for what comes after staging, or for its change.
@@ -180,6 +256,8 @@ export class RequestService implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const [ino, task] of this.#tasks) this.#stop(ino, task);
     await Promise.all(this.#tasks.values().map(({ running }) => running));
+    for (const scan of this.#scans) await scan.stop();
+    this.#waiting.clear();
     this.#seen = undefined;
   }
 }

@@ -15,7 +15,6 @@ import { InodeSet } from "../../stored/catalog/inode_set.ts";
 import { type Agent, renewedAgent } from "../../transfer/agent.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
 import { outcome, type Subject, survey, type Tell } from "../../stored/copies/survey.ts";
-import { DAY_MS } from "../../base/policy/units.ts";
 import type { Listed } from "../../transfer/stage/plan.ts";
 import { queueing } from "../../transfer/stage/queue.ts";
 import type { Stager } from "../../transfer/stage/stager.ts";
@@ -27,8 +26,16 @@ import {
   type RequestProgress,
   type RequestRecord,
 } from "../../stored/state/requests.ts";
-import { addNotes, type Entry, type Note, type Part, PART_ENTRIES, readPart } from "./list.ts";
-import { removeHolds } from "./records.ts";
+import {
+  addNotes,
+  type Entry,
+  type Note,
+  noteOfLate,
+  type Part,
+  PART_ENTRIES,
+  readPart,
+} from "./list.ts";
+import { removeHolds } from "./holds.ts";
 
 /** The end of a hold whose file was charged to the request's user. */
 const PAID = " paid";
@@ -172,6 +179,7 @@ export class Serving {
       agent.volume,
       unheld.map(({ ino }) => ({ ino, set: [[this.#hold, versions.get(ino)!]] })),
     );
+    if (unheld.length > 0) await this.#followNewNotes(part);
     tally.needsCheck ||= unheld.some(({ offlineBlocks }) => offlineBlocks === 0);
 
     const isLate = owner === undefined && agent.clock.now() >= head.createdAt + MOST_STAGING_MS;
@@ -188,7 +196,7 @@ export class Serving {
         tally.addOnline(entry.bytes);
         if (isFirst || this.#waiting.has(entry.ino)) tell(outcome(file, "already"));
         this.#waiting.delete(entry.ino);
-      } else if (isLate) newNotes.set(i, this.#noteOfLate());
+      } else if (isLate) newNotes.set(i, noteOfLate(this.#progress.obstacle));
       else {
         offline.push({ file, nr: part.first + i });
         tally.work.all += file.info.size + FILE_BYTES;
@@ -198,14 +206,15 @@ export class Serving {
     return offline;
   }
 
-  #tellOf({ ino, path, bytes }: Entry, { reason }: Note): void {
-    this.parties.tell({ ino, path, bytes, result: "failed", reason });
+  /** A user who has let files go since `part` was read may have found no hold to remove yet. */
+  async #followNewNotes(part: Part): Promise<void> {
+    const { notes } = await readPart(this.first, this.record, part.first / PART_ENTRIES);
+    const noted = part.entries.filter((_, i) => notes.has(i) && !part.notes.has(i));
+    await removeHolds(this.first, this.record.info.ino, noted.map(({ ino }) => ino));
   }
 
-  #noteOfLate(): Note {
-    const { obstacle } = this.#progress,
-      late = `it has not come in ${MOST_STAGING_MS / DAY_MS} days`;
-    return { state: "failed", reason: obstacle === null ? late : `${late}: ${obstacle}` };
+  #tellOf({ ino, path, bytes }: Entry, { reason }: Note): void {
+    this.parties.tell({ ino, path, bytes, result: "failed", reason });
   }
 
   /** A file that does not fit must not stay held: its readers get it in parts, which are released. */

@@ -2,20 +2,33 @@
 
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { nullFor } from "../../../fs/live/descriptor.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import type { Viewer } from "../query/access.ts";
 import type { Archive } from "../../stored/state/home.ts";
-import { holdEndOf, type RequestRecord } from "../../stored/state/requests.ts";
+import { holdEndOf, holdLookup, type RequestRecord } from "../../stored/state/requests.ts";
 import type { AskedPath, RequestedFile, Requests, RequestStatus, SubmitOptions } from "./api.ts";
 import type { Named } from "./gather.ts";
-import { addNotes, type Note, type Part, partsOf } from "./list.ts";
-import { resolvePaths } from "./paths.ts";
+import { removeHolds } from "./holds.ts";
+import {
+  addNotes,
+  type Entry,
+  type Note,
+  type Part,
+  PART_ENTRIES,
+  partsOf,
+  readPart,
+} from "./list.ts";
+import { resolvePaths, withSingleSlashes } from "./paths.ts";
 import {
   allRequests,
+  announce,
   createRequest,
   endRequest,
   findRequest,
   gather,
-  removeHolds,
+  openRequests,
+  type Terms,
 } from "./records.ts";
 
 const BATCH = 1024;
@@ -45,7 +58,7 @@ function statusOf(record: RequestRecord, now: number): RequestStatus {
     online: progress?.online ?? NOTHING,
     failed: progress?.failed ?? NOTHING,
     failures: progress?.failures ?? [],
-    obstacle,
+    obstacle: stateOf(record, now) === "queued" ? record.waitsFor ?? null : obstacle,
     msLeft: expectedAt === null || expectedAt < now ? null : expectedAt - now,
   };
 }
@@ -56,6 +69,7 @@ export class VolumeRequests implements Requests {
     private readonly archive: Archive,
     private readonly viewer: Viewer,
     private readonly mount: string,
+    private readonly onFound?: Terms["onFound"],
   ) {}
 
   async submit(
@@ -66,6 +80,7 @@ export class VolumeRequests implements Requests {
     const gathered = await gather(archive, viewer, this.#named(paths, keepMs > 0), {
       recursive,
       keepMs,
+      onFound: this.onFound,
     });
     await using request = await createRequest(archive, gathered);
     await request.handOver();
@@ -114,9 +129,11 @@ export class VolumeRequests implements Requests {
   async #filesOf(record: RequestRecord, { entries, notes }: Part): Promise<RequestedFile[]> {
     const open = record.progress?.completedAt ? [] : entries.filter((_, i) => !notes.has(i));
     const infos = await this.archive.volume.describe(open.map(({ ino }) => ino));
+    // Until the request has its turn, nothing keeps its online files from being released.
+    const isUnheld = record.head.hasShare && record.progress === undefined;
     const missing = new Set(open.filter((_, i) => {
       const info = infos[i];
-      return info instanceof FsError || info.offlineBlocks > 0;
+      return isUnheld || info instanceof FsError || info.offlineBlocks > 0;
     }));
     const unfinished = record.cancelledAt === undefined ? "waiting" : "cancelled";
     return entries.map((entry, i) => ({
@@ -131,32 +148,68 @@ export class VolumeRequests implements Requests {
   async cancel(id: string, paths?: readonly string[]): Promise<void> {
     const { archive } = this, record = await this.#find(id);
     if (paths === undefined) return await endRequest(archive, record, false);
-    const meant = new Set(paths), unknown = new Set(paths), parts: number[] = [];
-    let isAll = true;
-    for await (const { entries, notes, first } of partsOf(archive, record)) {
-      entries.forEach(({ path }, i) => {
-        unknown.delete(path);
-        if (!meant.has(path)) isAll &&= notes.has(i);
-        else if (parts.at(-1) !== first) parts.push(first);
-      });
-    }
+    const meant = new Set(paths.map(withSingleSlashes)), unknown = new Set(meant);
+    const isMeant = (entry: Entry) => {
+      const path = withSingleSlashes(entry.path);
+      unknown.delete(path);
+      return meant.has(path);
+    };
+    const parts = await this.#partsWith(record, isMeant);
     for (const path of unknown) throw new FsError(EINVAL, `${path} is not of request ${id}`);
-    for await (const part of partsOf(archive, record)) {
-      if (parts.includes(part.first)) await this.#drop(record, part, meant);
-    }
-    // Its space then no longer counts against its user.
-    if (isAll) await endRequest(archive, record, false);
-    else await archive.volume.sync();
+    await this.#letGo(record, parts, isMeant);
   }
 
-  async #drop(record: RequestRecord, part: Part, paths: ReadonlySet<string>): Promise<void> {
-    const files = await this.#filesOf(record, part), notes = new Map<number, Note>();
-    files.forEach(({ path, state }, i) => {
-      if (!paths.has(path) || part.notes.has(i)) return;
-      notes.set(i, { state: state === "online" ? state : "cancelled", reason: null });
-    });
-    await addNotes(this.archive, part.ino, notes);
-    await removeHolds(this.archive, record.info.ino, [...notes.keys()].map((i) => files[i].ino));
+  /** As `cancel` of these files in each of the user's own requests, by whatever path it names them. */
+  async cancelEverywhere(paths: readonly AskedPath[]): Promise<void> {
+    const { archive, viewer } = this, inos = new Set<number>(), ids = new Set<string>();
+    const add = ({ head }: RequestRecord) => head.uid === viewer.uid && ids.add(head.id);
+    // The open ones come first: a request that is done meanwhile has set its holds by then.
+    for await (const record of openRequests(archive)) add(record);
+    for (const batch of batchesOf(paths, BATCH)) {
+      const infos = (await resolvePaths(archive, viewer, this.mount, batch))
+        .flatMap((found) => found instanceof FsError ? [] : found);
+      const holdersOf = await holdLookup(archive, infos);
+      for (const info of infos) {
+        const holders = holdersOf(info);
+        if (holders instanceof FsError) throw holders;
+        holders.forEach(add);
+        inos.add(info.ino);
+      }
+    }
+    const isMeant = ({ ino }: Entry) => inos.has(ino);
+    const cancelIn = async (record: RequestRecord) =>
+      await this.#letGo(record, await this.#partsWith(record, isMeant), isMeant);
+    for (const id of ids) await this.#find(id).then(cancelIn).catch(nullFor(ENOENT));
+  }
+
+  /** The numbers of the parts that have such entries. `isMeant` sees every entry. */
+  async #partsWith(record: RequestRecord, isMeant: (entry: Entry) => boolean): Promise<number[]> {
+    const parts: number[] = [];
+    for await (const { entries, first } of partsOf(this.archive, record)) {
+      if (entries.filter(isMeant).length > 0) parts.push(first / PART_ENTRIES);
+    }
+    return parts;
+  }
+
+  async #letGo(record: RequestRecord, parts: number[], isMeant: (entry: Entry) => boolean) {
+    const { archive } = this;
+    if (parts.length === 0) return;
+    for (const nr of parts) {
+      const part = await readPart(archive, record, nr), notes = new Map<number, Note>();
+      (await this.#filesOf(record, part)).forEach(({ state }, i) => {
+        if (!isMeant(part.entries[i]) || part.notes.has(i)) return;
+        notes.set(i, { state: state === "online" ? state : "cancelled", reason: null });
+      });
+      await addNotes(archive, part.ino, notes);
+      // Also of entries that had their note: this call may repeat one that has died here.
+      const inos = part.entries.filter(isMeant).map(({ ino }) => ino);
+      await removeHolds(archive, record.info.ino, inos);
+    }
+    // Each call reads after it has written, so the last of several parallel calls sees all notes.
+    for await (const { entries, notes } of partsOf(archive, record)) {
+      if (notes.size < entries.length) return await announce(archive);
+    }
+    await endRequest(archive, record, false);
   }
 
   async forget(id: string): Promise<void> {

@@ -1,7 +1,9 @@
 /**
- * Which calls the server takes on. It refuses at once and queues nothing, so its memory is bounded.
+ * Which calls the server takes on, so that its memory is bounded.
  *
- * Each call has a weight, for the memory that it may need. One user can have a quarter of the total.
+ * Each call has a weight, which grows with its body and with the files that it finds. One user can have a
+ * quarter of the total. A call for which there is no room is refused at once, except for a release: its
+ * client would not try again, and the files would stay held.
  */
 
 import { EAGAIN } from "../../../format/errno.ts";
@@ -11,6 +13,8 @@ import { MOST_BODY_BYTES } from "./protocol.ts";
 export const CALLS_PER_SECOND = 50, BURST = 200;
 const LEAST_WEIGHT = 256 << 10;
 const MOST_OF_USER = 2 * MOST_BODY_BYTES, MOST_OF_ALL = 4 * MOST_OF_USER;
+/** Releases of one user that wait for room. Their bodies are not read yet. */
+const MOST_WAITING = 1024;
 
 export const busy = (why: string): FsError => new FsError(EAGAIN, `${why}: try again later`);
 
@@ -19,31 +23,77 @@ interface Use {
   calls: number;
   at: number;
   weight: number;
+  waiting: number;
+}
+
+/** A call's weight, until it is disposed of. */
+export interface Weight extends Disposable {
+  /** Raises it to `bytes`, or to that of the largest body. EAGAIN. */
+  raiseTo(bytes: number): void;
 }
 
 export class Admission {
   /** Only users with a valid token get here. */
   readonly #users = new Map<number, Use>();
   #weight = 0;
+  #callEnded = Promise.withResolvers<void>();
 
   constructor(private readonly now: () => number) {}
 
-  /** Counts a call, and holds its weight until the result is disposed of. EAGAIN. */
-  admit(uid: number, bytes: number): Disposable {
-    const at = this.now(), weight = Math.max(LEAST_WEIGHT, bytes);
-    const use = this.#users.get(uid) ?? { calls: BURST, at, weight: 0 };
-    this.#users.set(uid, use);
+  /** EAGAIN. */
+  admit(uid: number, bytes: number): Weight {
+    const at = this.now(), use = this.#useOf(uid);
     use.calls = Math.min(BURST, use.calls + Math.max(0, at - use.at) * CALLS_PER_SECOND / 1000);
     use.at = at;
     if (use.calls < 1) throw busy(`you can make ${CALLS_PER_SECOND} calls a second`);
-    if (use.weight + weight > MOST_OF_USER) throw busy("too many of your calls are under way");
-    if (this.#weight + weight > MOST_OF_ALL) throw busy("too many calls are under way");
+    const weight = this.#take(use, bytes);
+    use.calls--;
+    return weight;
+  }
+
+  /** Waits for room, and does not count for the rate. */
+  async admitRelease(uid: number, bytes: number): Promise<Weight> {
+    const use = this.#useOf(uid);
+    while (use.waiting < MOST_WAITING && this.#obstacle(use, weightOf(bytes)) !== null) {
+      use.waiting++;
+      await this.#callEnded.promise;
+      use.waiting--;
+    }
+    return this.#take(use, bytes);
+  }
+
+  #useOf(uid: number): Use {
+    const use = this.#users.get(uid) ?? { calls: BURST, at: this.now(), weight: 0, waiting: 0 };
+    this.#users.set(uid, use);
+    return use;
+  }
+
+  #obstacle(use: Use, more: number): string | null {
+    if (use.weight + more > MOST_OF_USER) return "too many of your calls are under way";
+    return this.#weight + more > MOST_OF_ALL ? "too many calls are under way" : null;
+  }
+
+  #take(use: Use, first: number): Weight {
+    let own = 0;
     const add = (more: number) => {
+      own += more;
       use.weight += more;
       this.#weight += more;
     };
-    use.calls--;
-    add(weight);
-    return { [Symbol.dispose]: () => add(-weight) };
+    const raiseTo = (bytes: number) => {
+      const more = Math.max(0, weightOf(bytes) - own), obstacle = this.#obstacle(use, more);
+      if (obstacle !== null) throw busy(obstacle);
+      add(more);
+    };
+    const end = () => {
+      add(-own);
+      this.#callEnded.resolve();
+      this.#callEnded = Promise.withResolvers();
+    };
+    raiseTo(first);
+    return { raiseTo, [Symbol.dispose]: end };
   }
 }
+
+const weightOf = (bytes: number): number =>
+  Math.min(Math.max(LEAST_WEIGHT, bytes), MOST_BODY_BYTES);

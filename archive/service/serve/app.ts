@@ -6,7 +6,7 @@
  */
 
 import { STATUS_CODES } from "node:http";
-import { type Context, Hono } from "hono";
+import { Hono } from "hono";
 import * as v from "valibot";
 import {
   E2BIG,
@@ -22,10 +22,10 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { Viewer } from "../query/access.ts";
 import { checkToken, type TokenUser } from "../../stored/state/tokens.ts";
 import { Admission, busy } from "./admission.ts";
-import { Call, listOf, type Served, tooLarge } from "./call.ts";
-import { statesOf } from "./files.ts";
+import { announcedBytes, Call, listOf, type Served } from "./call.ts";
+import { hasDirectory, statesOf } from "./files.ts";
 import { MOST_BODY_BYTES, OWN, type Problem, WLCG } from "./protocol.ts";
-import { NO_ID, type Routes, uriOf, wlcgCalls } from "./wlcg.ts";
+import { type Routes, uriOf, wlcgCalls } from "./wlcg.ts";
 
 /** What the server is given from outside. */
 export interface Site {
@@ -40,8 +40,6 @@ export interface Site {
 /** Tokens that are being looked up. */
 const MOST_UNCHECKED = 256;
 const REPEAT_MS = 60_000;
-/** Their memory follows the trees or requests that they go through, and not their bodies. */
-const HEAVY = [`${OWN}/requests`, `${OWN}/status`, `${WLCG}/release/${NO_ID}`];
 
 const STATUSES = new Map([
   [EINVAL, 400],
@@ -90,16 +88,10 @@ const ownCalls = new Hono<Routes>()
   })
   .post("/status", async ({ var: { call } }) => {
     const { paths } = await call.body(v.object({ paths: ASKED }));
+    // The size of a tree is not known before the answer begins, and then no refusal can be sent.
+    if (await hasDirectory(call, paths)) call.weight.raiseTo(MOST_BODY_BYTES);
     return await call.stream(statesOf(call, paths, true));
   });
-
-/** A body of unknown length counts as the longest. */
-function weightOf({ req }: Context): number {
-  if (req.method !== "POST") return 0;
-  const bytes = Number(req.header("content-length"));
-  if (bytes > MOST_BODY_BYTES) throw tooLarge();
-  return HEAVY.includes(req.path) || !(bytes >= 0) ? MOST_BODY_BYTES : bytes;
-}
 
 export function serverOf(site: Site): (request: Request) => Response | Promise<Response> {
   const app = new Hono<Routes>({ strict: false }), admission = new Admission(site.now);
@@ -131,10 +123,15 @@ export function serverOf(site: Site): (request: Request) => Response | Promise<R
     const token = /^bearer +(\S+)$/i.exec(c.req.header("authorization") ?? "")?.[1];
     const known = token === undefined ? null : await authenticate(token, held);
     if (known === null) return problem(401, EACCES, "the token is missing, wrong or expired");
-    held.use(admission.admit(known.viewer.uid, weightOf(c)));
+    const { uid } = known.viewer, bytes = announcedBytes(c.req.raw);
+    const weight = held.use(
+      c.req.path.startsWith(`${WLCG}/release/`)
+        ? await admission.admitRelease(uid, bytes)
+        : admission.admit(uid, bytes),
+    );
     // The router would make a GET of it, and leave its answer unread.
     if (c.req.raw.method === "HEAD") return c.notFound();
-    c.set("call", new Call(known.served, known.viewer, c.req.raw, held));
+    c.set("call", new Call(known.served, known.viewer, weight, c.req.raw, held));
     return await next();
   });
   app.route(WLCG, wlcgCalls).route(OWN, ownCalls);

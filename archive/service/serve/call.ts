@@ -4,9 +4,9 @@ import * as v from "valibot";
 import { E2BIG, EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Viewer } from "../query/access.ts";
-import type { Requests } from "../requests/api.ts";
 import { VolumeRequests } from "../requests/volume_requests.ts";
 import type { Archive } from "../../stored/state/home.ts";
+import type { Weight } from "./admission.ts";
 import { MOST_BODY_BYTES, MOST_PATHS } from "./protocol.ts";
 
 /** For a whole body to arrive, and for the next part of an answer to be taken. */
@@ -14,6 +14,8 @@ const PATIENCE_MS = 60_000;
 /** Of JSON. A file may come with a lifetime and metadata. */
 const MOST_VALUES = 8 * MOST_PATHS;
 const PART_CHARS = 64 << 10;
+/** About the memory for a file that a call keeps in a list. */
+const FILE_BYTES = 100;
 
 type Items = Iterable<object> | AsyncIterable<object>;
 
@@ -23,7 +25,11 @@ export interface Served {
   readonly mount: string;
 }
 
-export const tooLarge = (): FsError =>
+/** 0 for a body of unknown length, which is weighed as it arrives. */
+export const announcedBytes = ({ headers }: Request): number =>
+  Number(headers.get("content-length")) || 0;
+
+const tooLarge = (): FsError =>
   new FsError(E2BIG, `a body can have at most ${MOST_BODY_BYTES >> 20} MiB`);
 
 export const listOf = <T extends v.GenericSchema>(item: T) =>
@@ -33,17 +39,26 @@ const tooMany = (): FsError => new FsError(E2BIG, `a call can have at most ${MOS
 
 /** Counts the values of JSON as it arrives. Parsed, a body of `{},{},…` takes forty times its size. */
 class ValueCount {
+  /** Where the last comma of a list within the outermost object is. */
+  lastListComma: number | null = null;
+  #chars = 0;
+  #depth = 0;
   #count = 0;
   #isInString = false;
   #isEscaped = false;
 
   add(text: string): number {
-    for (let i = 0; i < text.length; i++) {
+    for (let i = 0; i < text.length && this.#count <= MOST_VALUES; i++, this.#chars++) {
       const char = text[i];
       if (this.#isEscaped) this.#isEscaped = false;
       else if (char === '"') this.#isInString = !this.#isInString;
       else if (this.#isInString) this.#isEscaped = char === "\\";
-      else if (char === "," || char === "[" || char === "{") this.#count++;
+      else if (char === "]" || char === "}") this.#depth--;
+      else if (char === "," || char === "[" || char === "{") {
+        this.#count++;
+        if (char !== ",") this.#depth++;
+        else if (this.#depth === 2) this.lastListComma = this.#chars;
+      }
     }
     return this.#count;
   }
@@ -63,41 +78,62 @@ async function* partsOf(items: Items, before: string, after: string) {
 }
 
 export class Call {
-  readonly requests: Requests;
+  readonly requests: VolumeRequests;
 
   /** `held` is disposed of when the call has ended. */
   constructor(
     readonly served: Served,
     readonly viewer: Viewer,
+    readonly weight: Weight,
     private readonly request: Request,
     private readonly held: DisposableStack,
   ) {
-    this.requests = new VolumeRequests(served.archive, viewer, served.mount);
+    this.requests = new VolumeRequests(
+      served.archive,
+      viewer,
+      served.mount,
+      (files) => this.weighFiles(files),
+    );
   }
 
-  /** E2BIG, EINVAL. */
-  async body<T extends v.GenericSchema>(schema: T): Promise<v.InferOutput<T>> {
-    const result = v.safeParse(schema, await this.#json(), { abortEarly: true });
+  /** The call keeps so many files in memory. EAGAIN. */
+  weighFiles(files: number): void {
+    this.weight.raiseTo(files * FILE_BYTES);
+  }
+
+  /** E2BIG, EINVAL, EAGAIN. With `mayCut`, a list that is too long for a body loses its end. */
+  async body<T extends v.GenericSchema>(
+    schema: T,
+    { mayCut = false } = {},
+  ): Promise<v.InferOutput<T>> {
+    const result = v.safeParse(schema, await this.#json(mayCut), { abortEarly: true });
     if (result.success) return result.output;
     const [issue] = result.issues;
     if (issue.type === "max_length") throw tooMany();
     throw new FsError(EINVAL, `${v.getDotPath(issue) ?? "the body"} is missing or not valid`);
   }
 
-  async #json(): Promise<unknown> {
+  async #json(mayCut: boolean): Promise<unknown> {
+    if (!mayCut && announcedBytes(this.request) > MOST_BODY_BYTES) throw tooLarge();
     const decoder = new TextDecoder("utf-8", { fatal: true }), late = new AbortController();
     const timer = setTimeout(() => late.abort(), PATIENCE_MS);
     const values = new ValueCount();
-    let text = "", bytes = 0;
+    let text = "", bytes = 0, isCut = false;
     const write = (chunk: Uint8Array) => {
-      if ((bytes += chunk.length) > MOST_BODY_BYTES) throw tooLarge();
-      const more = decoder.decode(chunk, { stream: true });
-      if (values.add(more) > MOST_VALUES) throw tooMany();
+      // The rest is read all the same, since a client that is still sending takes no answer.
+      if (isCut) return;
+      const more = decoder.decode(chunk.subarray(0, MOST_BODY_BYTES - bytes), { stream: true });
+      this.weight.raiseTo(bytes += chunk.length);
       text += more;
+      const hasTooMany = values.add(more) > MOST_VALUES;
+      if (!hasTooMany && bytes <= MOST_BODY_BYTES) return;
+      if (!mayCut || values.lastListComma === null) throw hasTooMany ? tooMany() : tooLarge();
+      text = `${text.slice(0, values.lastListComma)}]}`;
+      isCut = true;
     };
     try {
       await this.request.body?.pipeTo(new WritableStream({ write }), { signal: late.signal });
-      return JSON.parse(text + decoder.decode());
+      return JSON.parse(isCut ? text : text + decoder.decode());
     } catch (e) {
       if (e instanceof FsError) throw e;
       throw new FsError(EINVAL, `the body is ${late.signal.aborted ? "late" : "no JSON"}`);

@@ -85,3 +85,11 @@ export async function* statesOf(call: Call, paths: readonly AskedPath[], recursi
     yield* shownFiles(call, named, recursive);
   }
 }
+
+export async function hasDirectory({ served, viewer }: Call, paths: readonly AskedPath[]) {
+  for (const batch of batchesOf(paths, BATCH)) {
+    const all = await resolvePaths(served.archive, viewer, served.mount, batch);
+    if (all.some((found) => !(found instanceof FsError) && isDirectory(found))) return true;
+  }
+  return false;
+}

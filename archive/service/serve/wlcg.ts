@@ -1,28 +1,29 @@
 /**
  * The WLCG Tape REST API, version 1.
  *
- * Invariant: every path goes through `askedPaths`, and answers repeat it as it was sent.
+ * Invariant: every path loses its duplicate slashes, and answers otherwise repeat it as it was sent.
  */
 
 import { Hono } from "hono";
 import * as v from "valibot";
-import { EINVAL, ENOENT } from "../../../format/errno.ts";
+import { EINVAL } from "../../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { isGood } from "../../stored/copies/safety.ts";
 import type { AskedPath, RequestedFile, RequestStatus } from "../requests/api.ts";
-import { MOST_PATH_BYTES, resolvePaths } from "../requests/paths.ts";
+import { MOST_PATH_BYTES, resolvePaths, withSingleSlashes } from "../requests/paths.ts";
 import { type Call, listOf } from "./call.ts";
 import { BATCH, statesOf } from "./files.ts";
-import { type ShownFile, WLCG } from "./protocol.ts";
+import { MOST_PATHS, type ShownFile, WLCG } from "./protocol.ts";
 
 export type Routes = { Variables: { call: Call } };
 
 /** What gfal sends for a release without an id. */
-export const NO_ID = "gfal2-placeholder-id";
+const NO_ID = "gfal2-placeholder-id";
 
 const PATHS = v.object({ paths: listOf(v.string()) });
+const ANY_PATHS = v.object({ paths: v.array(v.string()) });
 const STAGE = v.object({
   files: v.pipe(
     listOf(v.object({ path: v.string(), diskLifetime: v.nullish(v.string()) })),
@@ -41,8 +42,11 @@ const decoded = (path: string): string =>
   );
 
 /** gfal leaves a URL's `%20` as it is, and other clients send names. A name that exists comes first. */
-async function askedPaths({ served, viewer }: Call, sent: readonly string[]): Promise<AskedPath[]> {
-  const escaped = new Set<string>();
+async function askedPaths(
+  { served, viewer }: Call,
+  paths: readonly string[],
+): Promise<AskedPath[]> {
+  const sent = paths.map(withSingleSlashes), escaped = new Set<string>();
   for (const batch of batchesOf(sent.filter(mayBeEscaped), BATCH)) {
     const found = await resolvePaths(
       served.archive,
@@ -76,8 +80,13 @@ const STATES = {
   cancelled: "CANCELLED",
 };
 
+/** A request that was made in another way than by `POST stage` can have a path twice. */
 async function* polled({ state: own }: RequestStatus, files: AsyncIterable<RequestedFile>) {
-  for await (const { path, state, reason } of files) {
+  const named = new Set<string>();
+  for await (const { path: asked, state, reason } of files) {
+    const path = withSingleSlashes(asked);
+    if (named.has(path)) continue;
+    if (named.size < MOST_PATHS) named.add(path);
     const isQueued = state === "waiting" && own === "queued";
     yield {
       path,
@@ -102,26 +111,6 @@ async function* localities(call: Call, paths: readonly AskedPath[]) {
   }
 }
 
-/** Ends the holds that the user's own requests have on these files, by whatever path they named them. */
-async function releaseAnywhere(call: Call, paths: readonly AskedPath[]): Promise<void> {
-  const { served: { archive, mount }, viewer, requests } = call, inos = new Set<number>();
-  for (const batch of batchesOf(paths, BATCH)) {
-    for (const found of await resolvePaths(archive, viewer, mount, batch)) {
-      if (!(found instanceof FsError)) inos.add(found.ino);
-    }
-  }
-  for (const { id, uid, state } of await requests.list()) {
-    if (uid !== viewer.uid || state === "expired" || state === "cancelled") continue;
-    try {
-      const meant: string[] = [];
-      for await (const { ino, path } of requests.files(id)) if (inos.has(ino)) meant.push(path);
-      if (meant.length > 0) await requests.cancel(id, meant);
-    } catch (e) {
-      if (!(e instanceof FsError && e.errno === ENOENT)) throw e;
-    }
-  }
-}
-
 /** A proxy on this host may have taken off the TLS. The answer goes only to who sent these headers. */
 export function uriOf(request: Request): string {
   const { protocol, host } = new URL(request.url);
@@ -137,7 +126,9 @@ export const wlcgCalls = new Hono<Routes>()
     // A request has one hold for all its files, and the protocol lets a site shorten it.
     const longest = new Set(files.map(({ diskLifetime }) => diskLifetime ?? null)).values()
       .reduce((most, one) => Math.max(most, one === null ? site.keepMs : millisecondsOf(one)), 0);
-    const paths = await askedPaths(call, files.map(({ path }) => path));
+    const paths = await askedPaths(call, [
+      ...new Set(files.map(({ path }) => withSingleSlashes(path))),
+    ]);
     const { id } = await call.requests.submit(paths, {
       keepMs: Math.min(longest, site.mostKeepMs),
     });
@@ -146,6 +137,7 @@ export const wlcgCalls = new Hono<Routes>()
   .get("/stage/:id", async (c) => {
     const { call } = c.var, status = await call.requests.status(c.req.param("id"));
     const { id, createdAt, startedAt, completedAt } = status;
+    call.weighFiles(Math.min(status.asked.files, MOST_PATHS));
     return await call.stream(polled(status, call.requests.files(id)), {
       id,
       createdAt: secondsOf(createdAt),
@@ -159,7 +151,7 @@ export const wlcgCalls = new Hono<Routes>()
   })
   .post(`/release/${NO_ID}`, async (c) => {
     const { call } = c.var;
-    await releaseAnywhere(call, await askedPaths(call, (await call.body(PATHS)).paths));
+    await call.requests.cancelEverywhere(await askedPaths(call, (await call.body(PATHS)).paths));
     return c.body(null);
   })
   .on("POST", ["/stage/:id/cancel", "/release/:id"], async (c) => {
@@ -168,6 +160,7 @@ export const wlcgCalls = new Hono<Routes>()
     return c.body(null);
   })
   .post("/archiveinfo", async (c) => {
-    const { call } = c.var, paths = await askedPaths(call, (await call.body(PATHS)).paths);
-    return await call.stream(localities(call, paths));
+    // The protocol allows no error for a list that is too long, but a shorter answer.
+    const { call } = c.var, { paths } = await call.body(ANY_PATHS, { mayCut: true });
+    return await call.stream(localities(call, await askedPaths(call, paths.slice(0, MOST_PATHS))));
   });

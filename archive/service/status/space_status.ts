@@ -71,7 +71,7 @@ async function wantingCopies(archive: Archive, cursor: Position): Promise<Correc
 async function pinnedInQueue(archive: Archive): Promise<Correction> {
   const inos = new Set<number>();
   let seen = 0;
-  const mayBeAny = await hasPins(archive) || (await usagesOf(archive, 0)).ofAll.space > 0;
+  const mayBeAny = await hasPins(archive) || (await usagesOf(archive, 0)).ofAll.files > 0;
   for await (const entries of mayBeAny ? RELEASABLE.walk(archive.volume, FOREVER) : []) {
     const infos = (await survey(archive, entries, 0)).files.map(({ info }) => info);
     const pinsOver = await pinLookup(archive, infos);

@@ -30,7 +30,7 @@ export interface RequestHead {
   readonly createdAt: number;
   readonly keepMs: number;
   readonly asked: Amount;
-  /** Its files were found to fit into the shares of the data device that requests have. */
+  /** Its files count for the shares of the data device that requests have. */
   readonly hasShare: boolean;
   /** The number of parts of its list. */
   readonly parts: number;
@@ -50,6 +50,10 @@ interface RequestFields {
   readonly head: RequestHead;
   /** While a process writes its list or stages it alone: the `lockScope` of that one's mount. */
   readonly owner?: string;
+  /** Why it has not been admitted to its shares yet, for its user to read. */
+  readonly waitsFor?: string;
+  /** A count of the shares has found room for it. A request that has `progress` needs no such mark. */
+  readonly isAdmitted?: true;
   readonly progress?: RequestProgress;
   readonly cancelledAt?: number;
   /** No file has its hold any more. */

@@ -79,10 +79,12 @@ export function placeForReleasing(file: Subject, now: number): number | null {
 }
 
 /** The same at its stamping. A release pass may take the entry that it has now, for lack of a stamp. */
-export const placeAfterCopy = (file: Subject, now: number): number | null =>
-  isForReleasing(file) && RELEASABLE.has(file.info)
-    ? RELEASABLE.timeOf(file.info)
-    : placeForReleasing(file, now);
+export function placeAfterCopy(file: Subject, now: number): number | null {
+  if (!isForReleasing(file) || !RELEASABLE.has(file.info)) return placeForReleasing(file, now);
+  // A later place is the end of a hold, and a write to the file has ended that hold.
+  const place = RELEASABLE.timeOf(file.info);
+  return place > now + GRACE_MS ? now : place;
+}
 
 type Pins = readonly Pin[] | FsError;
 

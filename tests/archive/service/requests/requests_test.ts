@@ -154,7 +154,8 @@ Deno.test("one bad path fails alone, and tells no more than the kernel would", a
 Deno.test("what cannot fit, or is past a limit, is refused and leaves nothing", async () => {
   const { rig, user } = await released([...names("a", 4), ...names("b", 3), ...names("c", 4)]);
   rig.disk.capacity = 10 * SIZE;
-  const other = await userOf(rig, 1001);
+  const root = await userOf(rig, 0);
+  await assert.rejects(root.ask(["a", "c"]), { errno: ENOSPC, message: /all requests together/ });
   await assert.rejects(user.ask(["a", "b"]), {
     errno: EDQUOT,
     message: /your requests may hold only/,
@@ -162,17 +163,6 @@ Deno.test("what cannot fit, or is past a limit, is refused and leaves nothing", 
   await assert.rejects(rig.stage(), { errno: ENOSPC, message: /the files do not fit/ });
   await assert.rejects(user.ask(["a"], { keepMs: 31 * DAY }), { errno: EINVAL });
   assert.deepEqual([traces(rig), rig.disk.usedBytes], [[], 0]);
-  const first = await user.ask(["a"]);
-  await assert.rejects(user.ask(["b"]), { errno: EDQUOT });
-  await assert.rejects(other.ask(["c"]), { errno: ENOSPC, message: /all requests together/ });
-  await rig.once();
-  await rig.once();
-  await assert.rejects(user.ask(["b"]), { errno: EDQUOT });
-  // Her job asks again for what she has asked for the day before.
-  await user.forget(await user.ask(["a"], { keepMs: 0 }));
-  await user.cancel(first);
-  const both = await Promise.allSettled([user.ask(["c"]), other.ask(["a"])]);
-  assert.ok(both.some(({ status }) => status === "rejected"), "two that only fit alone were taken");
 });
 
 Deno.test("asking twice keeps nobody out, and requests without a share give none", async () => {
@@ -180,7 +170,8 @@ Deno.test("asking twice keeps nobody out, and requests without a share give none
   rig.disk.capacity = 10 * SIZE;
   const [other, third] = [await userOf(rig, 1001), await userOf(rig, 1002)], ids = [];
   for (let i = 0; i < 3; i++) ids.push(await user.ask(["a"]).finally(() => rig.once()));
-  ids.push(await other.ask(["b"]));
+  ids.push(await other.ask(["b"]).finally(() => rig.once()));
+  assert.equal((await other.status(ids[3])).state, "done");
   for (const id of ids) await (await userOf(rig, 0)).cancel(id);
   await rig.release();
   rig.places.a.fault = "away";

@@ -100,7 +100,7 @@ Deno.test("a bad path fails alone, and nothing is told of what the user cannot r
   }
   await rig.release({ wait: true });
   const { alice, bob } = await siteOf(rig);
-  const sent = ["//lab/a%20b", "/lab/100%20", '/lab/<b>\n"', "/lab/%FF"];
+  const sent = ["/lab/a%20b", "/lab/100%20", '/lab/<b>\n"', "/lab/%FF"];
   const bad = {
     "No such file or directory": [
       "/none",
@@ -246,6 +246,9 @@ Deno.test("past the limits of body, paths, calls under way and rate, calls are r
   for (const { writable } of slow) {
     const writer = writable.getWriter();
     await writer.write(Uint8Array.of(32));
+    assert.equal(await statusOf("{"), 400, "a body weighs what has come of it");
+    await writer.write(new Uint8Array(MOST_BODY_BYTES - 2).fill(32));
+    await writer.write(Uint8Array.of(32));
     writer.releaseLock();
   }
   assert.equal(await statusOf("{"), 429);
@@ -263,4 +266,58 @@ Deno.test("past the limits of body, paths, calls under way and rate, calls are r
   clock.ms += 1000;
   assert.equal((await alice("GET stage/x")).status, 404);
   assert.deepEqual(logged, []);
+});
+
+Deno.test("paths lose duplicate slashes in every call, and a poll names each once", async () => {
+  const rig = await Rig.make(), { alice } = await siteOf(rig), paths = ["/d//f", "//d/f", "/d/f"];
+  rig.file("d/f");
+  assert.deepEqual((await alice("POST archiveinfo", { paths: ["//d///f"] })).body, [
+    { path: "/d/f", locality: "DISK" },
+  ]);
+  const staged = (await alice("POST stage", filesOf(...paths))).body.requestId;
+  const own =
+    (await alice("POST /scoutfs/v1/requests", { paths: filesOf(...paths).files })).body.id;
+  for (const [id, call] of [[staged, `release/${staged}`], [own, `stage/${own}/cancel`]]) {
+    await complete(rig, alice, id);
+    const { files } = (await alice(`GET stage/${id}`)).body;
+    assert.deepEqual(files, [{ path: "/d/f", state: "COMPLETED" }]);
+    assert.equal((await alice(`POST ${call}`, { paths: ["///d/f"] })).status, 200);
+  }
+  assert.equal(await rig.release({ wait: true }), "d/f done");
+});
+
+Deno.test("archiveinfo answers for the beginning of a list that is past any limit", async () => {
+  const rig = await Rig.make(), { alice, send } = await siteOf(rig);
+  const long = `/${'é",]'.repeat(10_000)}`;
+  rig.file("f");
+  for (const [path, sent, answered] of [["f", 9 * MOST_PATHS, MOST_PATHS], [long, 200, 139]]) {
+    const body = new Blob([JSON.stringify({ paths: Array(sent).fill(path) })]);
+    const response = await send(alice.token, "POST archiveinfo", body, {
+      "content-length": `${body.size}`,
+    });
+    const files = await response.json();
+    assert.deepEqual([response.status, files.length, files.at(-1).path], [200, answered, path]);
+  }
+});
+
+Deno.test("small calls run side by side, and releases wait where others are refused", async () => {
+  const rig = await Rig.make(), { alice, send } = await siteOf(rig);
+  const paths = Array.from({ length: BURST + 10 }, (_, i) => `f${i}`);
+  const files = paths.map((path) => rig.file(path, 10));
+  const atOnce = async (call: string, bodies: object[]) => {
+    const all = await Promise.all(
+      bodies.map((one) => send(alice.token, call, JSON.stringify(one))),
+    );
+    await Promise.all(all.map((response) => response.text()));
+    return [...new Set(all.map(({ status }) => status))];
+  };
+  await complete(rig, alice, (await alice("POST stage", filesOf(...paths))).body.requestId);
+  const few = paths.slice(0, 8).map((path) => ({ paths: [{ path }], recursive: true }));
+  assert.deepEqual(await atOnce("POST /scoutfs/v1/status", few), [200]);
+  assert.deepEqual(await atOnce("POST /scoutfs/v1/requests", few), [201]);
+  const each = paths.map((path) => ({ paths: [path] }));
+  assert.deepEqual(await atOnce("POST release/gfal2-placeholder-id", each), [200]);
+  await rig.once();
+  await rig.release({ wait: true });
+  assert.ok(files.every((file) => file.isOffline()));
 });
