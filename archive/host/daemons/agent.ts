@@ -95,7 +95,7 @@ export class AgentDaemon implements Disposable {
     monitor.clear("mount");
     monitor.dropAll();
     await using reloader = new Reloader(env, archive);
-    using questions = mount &&
+    await using questions = mount &&
       new QuestionService(this.#forQuestions(), mount, archive.id, monitor);
     const reloadable = { ...archive, inForce: reloader.inForce };
     await using _requests = mount && new RequestSocket(inBackground(reloadable), mount);

@@ -6,7 +6,7 @@
  */
 
 import { spawn } from "node:child_process";
-import { createServer, type Socket } from "node:net";
+import type { Socket } from "node:net";
 import type { Monitor } from "../../base/monitor.ts";
 import type { Config } from "../../base/policy/config.ts";
 import { ROOT, type Viewer } from "../../service/query/access.ts";
@@ -16,46 +16,69 @@ import type { MountEntry } from "../../../fs/sys/mount_table.ts";
 import { exists } from "../../../fs/sys/paths.ts";
 import { selfArgs } from "../../../fs/sys/self.ts";
 import { ANSWERING } from "./answering_flag.ts";
-import { listenAt, type Message, type Order, socketOf, viewerOf } from "./question_client.ts";
+import { type Order, socketOf } from "./question_client.ts";
+import type { Failure } from "./socket_client.ts";
+import { refuse, SocketServer } from "./socket_server.ts";
 
 const MOST_PER_USER = 2, MOST_AT_ONCE = 16;
 const MOST_CHARS = 1 << 20, SILENCE_MS = 10_000;
 /** So often an index that exists is brought up to date, which keeps questions short. */
 const UPKEEP_MS = 300_000;
 
-export class QuestionService implements Disposable {
-  readonly #server = createServer((socket) => this.#guarded(socket, () => this.#accept(socket)));
-  readonly #users = new Map<Socket, number>();
+function refusal(ofUser: number, ofAll: number): Failure | null {
+  if (ofUser < MOST_PER_USER && ofAll < MOST_AT_ONCE) return null;
+  const whose = ofUser >= MOST_PER_USER ? `${ofUser} of your` : `${MOST_AT_ONCE}`;
+  return { errno: EAGAIN, failure: `the agent is answering ${whose} questions: try again later` };
+}
+
+/** Null if the user leaves or stays silent. The socket is read on, so that its end is noticed. */
+function questionFrom(socket: Socket): Promise<string | null> {
+  const { promise, resolve } = Promise.withResolvers<string | null>();
+  const silence = setTimeout(() => resolve(null), SILENCE_MS);
+  let text = "";
+  const take = (more: string) => {
+    text += more;
+    if (!more.includes("\n") && text.length <= MOST_CHARS) return;
+    socket.off("data", take);
+    resolve(text);
+  };
+  socket.setEncoding("utf8").on("data", take).on("close", () => resolve(null));
+  return promise.finally(() => clearTimeout(silence));
+}
+
+export class QuestionService implements AsyncDisposable {
+  readonly #server: SocketServer;
   readonly #end = new AbortController();
   readonly #timer = setInterval(() => this.#tend(), UPKEEP_MS);
   #isUpdating = false;
 
   constructor(
     private config: Config & { readonly path: string },
-    private readonly mount: MountEntry,
+    mount: MountEntry,
     private readonly archive: string,
     private readonly monitor: Monitor,
   ) {
-    this.#server.on("error", (e) => this.#warn(e));
-    this.#tendSocket();
+    this.#server = new SocketServer(socketOf(mount), {
+      refusal,
+      answer: (socket, viewer) => this.#accept(socket, viewer),
+      warn: (e) => this.#warn(e),
+    });
+    this.#server.setOpen(config.userQuestions);
   }
 
   /** Questions that are being answered go on. */
   reconfigure(config: Config & { readonly path: string }): void {
     this.config = config;
-    if (!config.userQuestions && this.#server.listening) this.#server.close();
-    this.#tendSocket();
+    this.#server.setOpen(config.userQuestions);
   }
 
-  [Symbol.dispose](): void {
+  async [Symbol.asyncDispose](): Promise<void> {
     clearInterval(this.#timer);
     this.#end.abort();
-    if (this.#server.listening) this.#server.close();
-    for (const socket of this.#users.keys()) socket.destroy();
+    await this.#server[Symbol.asyncDispose]();
   }
 
   #tend(): void {
-    this.#tendSocket();
     const index = `${this.config.index}/${treeIndexName(this.archive)}/current`;
     if (this.#isUpdating || !exists(index)) return;
     this.#isUpdating = true;
@@ -64,58 +87,21 @@ export class QuestionService implements Disposable {
     child.on("close", () => this.#isUpdating = false);
   }
 
-  #tendSocket(): void {
-    if (!this.config.userQuestions || this.#server.listening) return;
-    listenAt(this.#server, socketOf(this.mount), this.#end.signal).catch((e) => this.#warn(e));
-  }
-
   #warn({ message }: Error): void {
     this.monitor.log(`warning: users cannot ask questions: ${message}`);
   }
 
-  /** A question that cannot be taken, as for lack of memory, must not end the agent. */
-  #guarded(socket: Socket, work: () => void): void {
-    try {
-      work();
-    } catch (e) {
-      this.#warn(e as Error);
-      socket.destroy();
+  async #accept(socket: Socket, viewer: Viewer): Promise<void> {
+    const closed = new Promise((resolve) => socket.on("close", resolve));
+    const question = await questionFrom(socket);
+    if (question === null) return;
+    if (question.length > MOST_CHARS) {
+      return await refuse(socket, { errno: EINVAL, failure: "the question is too long" });
     }
-  }
-
-  #accept(socket: Socket): void {
-    const viewer = viewerOf(socket);
-    const own = this.#users.values().filter((uid) => uid === viewer.uid).toArray().length;
-    const refuse = (errno: number, failure: string) =>
-      socket.end(
-        `${JSON.stringify({ errno, failure } satisfies Message)}\n`,
-        () => socket.destroy(),
-      );
-    socket.on("error", () => socket.destroy());
-    if (own >= MOST_PER_USER || this.#users.size >= MOST_AT_ONCE) {
-      const whose = own >= MOST_PER_USER ? `${own} of your` : `${MOST_AT_ONCE}`;
-      return void refuse(EAGAIN, `the agent is answering ${whose} questions: try again later`);
-    }
-    this.#users.set(socket, viewer.uid);
-    const silence = setTimeout(() => socket.destroy(), SILENCE_MS);
-    socket.on("close", () => {
-      clearTimeout(silence);
-      this.#users.delete(socket);
-    });
-    let text = "";
-    const take = (more: string) => {
-      text += more;
-      if (!more.includes("\n") && text.length <= MOST_CHARS) return;
-      socket.off("data", take);
-      if (text.length > MOST_CHARS) return void refuse(EINVAL, "the question is too long");
-      clearTimeout(silence);
-      this.#guarded(socket, () => {
-        const child = this.#answer(viewer, text);
-        child.stdout.pipe(socket);
-        socket.on("close", () => child.kill("SIGKILL"));
-      });
-    };
-    socket.setEncoding("utf8").on("data", take);
+    const child = this.#answer(viewer, question);
+    child.stdout.pipe(socket);
+    await closed;
+    child.kill("SIGKILL");
   }
 
   #answer(viewer: Viewer, question: string) {

@@ -18,7 +18,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { runtimeDir } from "../../../fs/sys/host_dirs.ts";
 import { mountAt, type MountEntry } from "../../../fs/sys/mount_table.ts";
 import { pause } from "../../../fs/sys/pause.ts";
-import { connection, linesOf, sendLine } from "./question_client.ts";
+import { answersTo, connection, type Failure, sendLine } from "./socket_client.ts";
 
 export type Call =
   | { readonly call: "submit"; readonly options: SubmitOptions }
@@ -29,7 +29,7 @@ export type Call =
 export type Answer =
   | { readonly go: true }
   | { readonly items: readonly unknown[]; readonly isLast?: true }
-  | { readonly errno: number; readonly failure: string };
+  | Failure;
 
 /** A line of paths ends after so many characters. */
 const LINE_CHARS = 100_000;
@@ -122,23 +122,13 @@ export class AgentRequests implements Requests {
 
   async *#once<T>(call: Call, paths: Paths): AsyncIterable<T> {
     const socket = await this.#connect();
-    try {
-      await sendLine(socket, JSON.stringify(call));
-      for await (const line of linesOf(socket)) {
-        const answer: Answer = JSON.parse(line);
-        if ("failure" in answer) throw new FsError(answer.errno, answer.failure);
-        // Not awaited: a refusal can come at any time.
-        if ("go" in answer) sendPaths(socket, paths).catch((e) => socket.destroy(e));
-        else {
-          yield* answer.items as T[];
-          if (answer.isLast) return;
-        }
+    for await (const answer of answersTo<Exclude<Answer, Failure>>(socket, call, ECONNRESET)) {
+      // Not awaited: a refusal can come at any time.
+      if ("go" in answer) sendPaths(socket, paths).catch((e) => socket.destroy(e));
+      else {
+        yield* answer.items as T[];
+        if (answer.isLast) return;
       }
-    } catch (e) {
-      if (!["ECONNRESET", "EPIPE"].includes((e as { code?: string })?.code ?? "")) throw e;
-    } finally {
-      socket.destroy();
     }
-    throw new FsError(ECONNRESET, "the agent has ended before its answer did");
   }
 }

@@ -5,7 +5,7 @@
  * and keeps no other user out.
  */
 
-import { createServer, type Socket } from "node:net";
+import type { Socket } from "node:net";
 import * as v from "valibot";
 import { renewed } from "../../base/env.ts";
 import { FairSlots } from "../../base/fair_slots.ts";
@@ -17,7 +17,8 @@ import { E2BIG, EBUSY, EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { MountEntry } from "../../../fs/sys/mount_table.ts";
 import { requireWayTo } from "./mount_access.ts";
-import { linesOf, listenAt, sendLine, viewerOf } from "./question_client.ts";
+import { linesOf, sendLine } from "./socket_client.ts";
+import { SocketServer } from "./socket_server.ts";
 import { type Answer, requestSocketOf } from "./request_client.ts";
 
 const MOST_PER_USER = 8, MOST_AT_ONCE = 128;
@@ -26,7 +27,6 @@ const LARGE_AT_ONCE = 3;
 const MOST_LINE_CHARS = 250_000, MOST_CANCELLED_CHARS = 16 << 20, ITEMS_PER_LINE = 256;
 /** For all that a user sends, and for her taking each line of the answer. */
 const PATIENCE_MS = 60_000;
-const RETRY_MS = 10_000;
 
 const CALL = v.variant("call", [
   v.object({
@@ -93,47 +93,20 @@ class Caller {
 }
 
 export class RequestSocket implements AsyncDisposable {
-  readonly #server = createServer((socket) => void this.#accept(socket));
-  readonly #calls = new Map<Socket, { uid: number; done: Promise<void> }>();
+  readonly #server: SocketServer;
   readonly #large = new FairSlots(LARGE_AT_ONCE);
   readonly #end = new AbortController();
-  readonly #timer = setInterval(() => this.#tend(), RETRY_MS);
 
   constructor(private readonly archive: Archive, private readonly mount: MountEntry) {
-    this.#server.on("error", (e) => this.#warn(e));
-    this.#tend();
-  }
-
-  #tend(): void {
-    if (this.#server.listening) return;
-    listenAt(this.#server, requestSocketOf(this.mount), this.#end.signal).catch((e) =>
-      this.#warn(e)
-    );
-  }
-
-  #warn({ message }: Error): void {
-    if (this.#end.signal.aborted) return;
-    this.archive.monitor.log(`warning: a user cannot make requests: ${message}`);
-  }
-
-  #accept(socket: Socket): void {
-    socket.on("error", () => socket.destroy());
-    try {
-      const viewer = viewerOf(socket), { uid } = viewer, calls = this.#calls;
-      const own = calls.values().filter((call) => call.uid === uid).toArray().length;
-      if (own >= MOST_PER_USER || (own > 0 && calls.size >= MOST_AT_ONCE)) {
-        const busy: Answer = { errno: EBUSY, failure: "the agent is busy" };
-        return void socket.end(`${JSON.stringify(busy)}\n`, () => socket.destroy());
-      }
-      const done = this.#answer(socket, viewer).catch((e) => this.#warn(e)).finally(() => {
-        calls.delete(socket);
-        socket.destroy();
-      });
-      calls.set(socket, { uid, done });
-    } catch (e) {
-      this.#warn(e as Error);
-      socket.destroy();
-    }
+    this.#server = new SocketServer(requestSocketOf(mount), {
+      refusal: (ofUser, ofAll) =>
+        ofUser >= MOST_PER_USER || (ofUser > 0 && ofAll >= MOST_AT_ONCE)
+          ? { errno: EBUSY, failure: "the agent is busy" }
+          : null,
+      answer: (socket, viewer) => this.#answer(socket, viewer),
+      warn: (e) => archive.monitor.log(`warning: a user cannot make requests: ${e.message}`),
+    });
+    this.#server.setOpen(true);
   }
 
   async #answer(socket: Socket, viewer: Viewer): Promise<void> {
@@ -184,11 +157,8 @@ export class RequestSocket implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    clearInterval(this.#timer);
     this.#end.abort();
-    if (this.#server.listening) this.#server.close();
-    for (const socket of this.#calls.keys()) socket.destroy();
-    await Promise.all(this.#calls.values().map(({ done }) => done));
+    await this.#server[Symbol.asyncDispose]();
   }
 }
 

@@ -1,0 +1,62 @@
+/** The client of the agent's sockets. Both ends send lines of JSON, and each call is a connection. */
+
+import { connect, type Socket } from "node:net";
+import { E2BIG } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+
+/** The last line of a call that was refused or has failed. */
+export interface Failure {
+  readonly errno: number;
+  readonly failure: string;
+}
+
+/** Null if nobody listens. */
+export function connection(path: string): Promise<Socket | null> {
+  return new Promise((resolve) => {
+    const socket = connect(path, () => resolve(socket)).on("error", () => resolve(null));
+  });
+}
+
+/** Resolves when the line is on its way, or the socket has closed: its reader learns of that. */
+export function sendLine(socket: Socket, line: string): Promise<void> {
+  return new Promise((resolve) => {
+    const done = () => resolve(void socket.off("close", done));
+    if (!socket.writable) return done();
+    socket.on("close", done).write(`${line}\n`, done);
+  });
+}
+
+/** Only whole ones, and only as fast as they are taken. */
+export async function* linesOf(socket: Socket, mostChars = Infinity): AsyncIterable<string> {
+  let rest = "";
+  for await (const text of socket.setEncoding("utf8")) {
+    const lines = (rest + text).split("\n");
+    rest = lines.pop()!;
+    yield* lines;
+    if (rest.length > mostChars) throw new FsError(E2BIG, "a line is too long");
+  }
+}
+
+/**
+ * Sends a call and yields its answers, until the caller has the last one and stops. It throws a `Failure`,
+ * or `endedErrno` if the agent ends first, and always closes the socket.
+ */
+export async function* answersTo<T extends object>(
+  socket: Socket,
+  call: object,
+  endedErrno: number,
+): AsyncIterable<T> {
+  try {
+    socket.write(`${JSON.stringify(call)}\n`);
+    for await (const line of linesOf(socket)) {
+      const answer: T | Failure = JSON.parse(line);
+      if ("failure" in answer) throw new FsError(answer.errno, answer.failure);
+      yield answer;
+    }
+  } catch (e) {
+    if (!["ECONNRESET", "EPIPE"].includes((e as { code?: string })?.code ?? "")) throw e;
+  } finally {
+    socket.destroy();
+  }
+  throw new FsError(endedErrno, "the agent has ended before its answer did");
+}
