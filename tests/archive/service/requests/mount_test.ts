@@ -109,7 +109,7 @@ END
   exec 7<$MNT; old=$(stat -c %d $MNT); kill -9 $(server); eventually "! stat -f $MNT"
   $DENO eval "
     import assert from 'node:assert/strict';
-    import { AgentRequests } from '$CHECKOUT/cli/archive/request_socket.ts';
+    import { AgentRequests } from '$CHECKOUT/archive/host/sockets/request_client.ts';
     let now = 0;
     const requests = new AgentRequests('$MNT', () => now);
     await assert.rejects(requests.list(), /no archive agent/);
