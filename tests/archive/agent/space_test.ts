@@ -7,6 +7,7 @@ import { archiveStatus } from "../../../archive/service/status/status.ts";
 import { verdictOf } from "../../../archive/service/status/verdict.ts";
 import type { Monitor } from "../../../archive/base/monitor.ts";
 import type { Policy } from "../../../archive/base/policy/policy.ts";
+import { errnoOf } from "../../../fs/io/errors.ts";
 import { BLOCK, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
@@ -53,6 +54,15 @@ class Crowd {
     })();
     done.catch(() => {});
     return Object.assign(tally, { done });
+  }
+
+  /** Saves four notes a second on that node, each by a program of its own. */
+  async trickle(node: WritingNode): Promise<void> {
+    const { rig } = this;
+    for (let pid = 100; !this.isOver; await rig.sleep(250)) {
+      const ino = rig.disk.put(`notes/${pid}`, new Uint8Array(0));
+      await node.append(ino, rig.bytes(100), { uid: 9, pid: pid++ }).catch(errnoOf);
+    }
   }
 
   async until(isSo: () => unknown, mostMs = 60_000): Promise<void> {
@@ -453,5 +463,61 @@ crowdTest(
     other.crash();
     await crowd.until(held.isOffline);
     await crowd.save(undefined, 20 * FILE);
+  },
+);
+
+for (const where of ["the keeper's", "another"]) {
+  Deno.test(`nor does a reader on ${where} node, who needs room below the watermark`, async () => {
+    const { rig, large, slowStores, repaired } = await afterReplacing(0.6);
+    await using cluster = new Cluster(rig);
+    const keeper = await cluster.start("x", { step: slowStores });
+    const node = where === "another" ? await cluster.start("y", { stageOnly: true }) : keeper;
+    node.mount.waiting.add(large.ino);
+    await cluster.until(() => !large.isOffline(), 600_000);
+    large.reads();
+    assert.ok(repaired() < OFFLINE / 4, `the reader has waited for ${repaired()} old packs`);
+  });
+}
+
+for (const where of ["the same node", "another node"]) {
+  /** Returns the error of `write`, which must end within `mostMs`. */
+  const besideNotes = async (crowd: Crowd, write: Promise<unknown>, mostMs: number) => {
+    const node = where === "the same node" ? crowd.node : new WritingNode(crowd.rig, "other");
+    let errno = 0;
+    crowd.trickle(node);
+    write.catch((e) => errno = errnoOf(e));
+    await crowd.until(() => errno, mostMs).finally(() => node.crash());
+    return errno;
+  };
+
+  crowdTest(
+    `a file that can never fit is refused beside small saves on ${where}`,
+    {},
+    async (crowd, rig) => {
+      rig.disk.capacity = 8 * DEVICE;
+      assert.equal(await besideNotes(crowd, crowd.save(undefined, 16 * DEVICE), 60_000), ENOSPC);
+    },
+  );
+
+  crowdTest(`small saves to another target on ${where} do not prolong write_wait`, {
+    writeWaitMs: 20_000,
+    copyRate: Infinity,
+    rules: [rule("notes/", ["b"]), rule("", ["a"])],
+  }, async (crowd, rig) => {
+    const began = rig.now;
+    rig.places.a.fault = "full";
+    assert.equal(await besideNotes(crowd, crowd.pour().done, 40_000), ENOSPC);
+    assert.ok(rig.now - began > 20_000);
+  });
+}
+
+crowdTest(
+  "a writer behind a file that can never fit gets that file's room",
+  { copyRate: Infinity },
+  async (crowd, rig) => {
+    const huge = crowd.save(undefined, 2 * DEVICE).catch(errnoOf);
+    await crowd.until(() => rig.disk.usedBytes > DEVICE - 2 * RESERVE);
+    await crowd.save({ uid: 1, pid: 2 }, 8 * FILE);
+    assert.equal(await huge, ENOSPC);
   },
 );

@@ -184,7 +184,7 @@ export class CrowdedLife extends Rig {
   async #trickle(): Promise<void> {
     const node = this.#pick(this.#nodes);
     for (let pid = 100; !this.#isOver || this.#waits.size > 0; pid++) {
-      await this.sleep(300 + this.random.below(1000));
+      await this.sleep(100 + this.random.below(400));
       if (this.#written === Infinity) return;
       if (!this.#waits.values().some((since) => this.now - since > 1000)) continue;
       const path = `d/${this.#count++}`,

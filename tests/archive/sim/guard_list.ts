@@ -22,6 +22,20 @@ const WRITERS_ARE_SPARED: Guard = {
 };
 
 export const GUARDS: Record<string, Guard> = {
+  "other-rules-leave-marks": {
+    file: "archive/stored/state/rules.ts",
+    right: "if (scan === null || isOfRules(",
+    wrong: "if (true || isOfRules(",
+    life: "plain",
+    harm: /a full scan has found work/,
+  },
+  "small-saves-are-no-progress": {
+    file: "archive/agent/blockade.ts",
+    right: "longest.waitedMs >= BLOCKED_MS",
+    wrong: "false",
+    life: "crowded",
+    harm: /does not end/,
+  },
   "duplicates-are-read": {
     file: GATE,
     right: "path = await leadBackTo",

@@ -1,6 +1,6 @@
 /**
  * Shows that the lives can fail: `guards.ts [NAME…]` switches off each guard of removing and releasing
- * in a copy of this checkout, and runs lives with mishaps until one fails, or the test that stands in for
+ * in a copy of this checkout, and runs lives until one fails, or the test that stands in for
  * them. Exits with 1 unless all guards are missed.
  */
 
@@ -8,23 +8,28 @@ import assert from "node:assert/strict";
 import { system, THIS_CHECKOUT } from "../../helpers/installation.ts";
 import { planted } from "../../site/campaign/planted_faults.ts";
 import { type Guard, GUARDS } from "./guard_list.ts";
-import { MishapLife } from "./mishaps/life.ts";
 
 const MOST_LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 300);
 /** Without a guard a life takes another course, and may fail in a way that says nothing of the guard. */
 const HARM = /has lost its last copy|was released|was reclaimed|the drain has cost/;
 
-async function failingLife(copy: string): Promise<string | null> {
-  const { MishapLife: Unguarded } = await import(`${copy}/tests/archive/sim/mishaps/life.ts`);
+async function live(checkout: string, kind: Guard["life"], seed: number): Promise<void> {
+  const load = (file: string) => import(`${checkout}/tests/archive/sim/${file}`);
+  if (kind === "plain") return await new (await load("life.ts")).Life(seed).run();
+  if (kind === "crowded") return await new (await load("crowded_life.ts")).CrowdedLife(seed).run();
+  await new (await load("mishaps/life.ts")).MishapLife(seed, new Map()).run();
+}
+
+async function failingLife(copy: string, { life, harm = HARM }: Guard): Promise<string | null> {
   for (let seed = 1; seed <= MOST_LIVES; seed++) {
-    const failure = await new Unguarded(seed, new Map()).run().catch((e: Error) => e);
+    const failure = await live(copy, life, seed).catch((e: Error) => e);
     if (!failure) continue;
-    if (!HARM.test(failure.message)) {
+    if (!harm.test(failure.message)) {
       console.log(`life ${seed} fails for another reason: ${failure.message}`);
       continue;
     }
     // It must pass with the guard.
-    await new MishapLife(seed, new Map()).run();
+    await live(THIS_CHECKOUT, life, seed);
     return `life ${seed}: ${failure.message.split("\n")[0]}`;
   }
   return null;
@@ -53,7 +58,7 @@ async function failureWithout(guard: Guard): Promise<string | null> {
   const parts = ["archive", "cli", "format", "fs", "net", "tests"];
   await system("cp", "-r", ...parts.map((name) => THIS_CHECKOUT + name), copy);
   Deno.writeTextFileSync(`${copy}/${guard.file}`, planted(copy, guard));
-  return await (guard.instead ? failingTest(copy, guard.instead) : failingLife(copy));
+  return await (guard.instead ? failingTest(copy, guard.instead) : failingLife(copy, guard));
 }
 
 const known = Object.keys(GUARDS), names = Deno.args.length > 0 ? Deno.args : known;

@@ -2,11 +2,18 @@
 
 import assert from "node:assert/strict";
 import { rescan } from "../../../../archive/agent/commands.ts";
+import { point } from "../../../../archive/agent/upkeep_jobs.ts";
+import { pin } from "../../../../archive/service/requests/pins.ts";
 import { archiveStatus } from "../../../../archive/service/status/status.ts";
 import { verdictOf } from "../../../../archive/service/status/verdict.ts";
 import type { Rule } from "../../../../archive/base/policy/policy.ts";
+import { firstMarked, readMarks } from "../../../../archive/stored/state/rules.ts";
+import { agentOf } from "../../../../archive/transfer/agent.ts";
+import { copyPass } from "../../../../archive/transfer/copy/copy_pass.ts";
+import { drain } from "../../../../archive/upkeep/reclaim/drain.ts";
 import { Rig } from "../../agent/rig.ts";
 import { rule } from "../../model/site.ts";
+import { requireNothingToDo } from "../../sim/amnesia.ts";
 
 /** Two released files in one pack on `a`, and then other rules. */
 async function changedTo(rules: Rule[], prepare = (_rig: Rig) => {}) {
@@ -111,4 +118,94 @@ Deno.test("an online file whose pack has become cold is copied from the volume",
   a.aged.add(a.packs()[0]);
   assert.equal(await rig.once(), "");
   assert.deepEqual([a.thawed.size, b.packs().length, await reasonsOf(rig)], [0, 1, []]);
+});
+
+/** A keeper has applied `BOTH`. Then `work` runs under other rules, and the first ones come back. */
+async function thereAndBack(other: Rule[], work: (rig: Rig) => Promise<unknown>, rules = BOTH) {
+  const rig = await Rig.make(["a", "b"], { rules }), old = rig.file("solo/d/old");
+  await rig.once();
+  await rig.once();
+  const { policy } = rig;
+  rig.set({ rules: other });
+  await work(rig);
+  rig.set(policy);
+  assert.equal((await archiveStatus(await rig.archive())).rules.areApplied, false);
+  return { rig, old };
+}
+
+async function copyAndRecord(rig: Rig): Promise<void> {
+  const agent = agentOf(await rig.archive());
+  rig.disk.commit();
+  await copyPass(agent, { settleMs: 0, retriesAll: false });
+  await point(agent);
+}
+
+async function requireCaughtUp(rig: Rig): Promise<void> {
+  assert.deepEqual([await rig.once(), await reasonsOf(rig)], ["", []]);
+  await requireNothingToDo(rig);
+}
+
+const OTHER_RULES = {
+  "fewer copies": rule("", ["a"]),
+  "no copies": rule("", []),
+  "no release": rule("", ["a", "b"], false),
+  "a kept beginning": { ...BOTH[0], keepOnline: 1 << 20 },
+};
+
+for (const [name, other] of Object.entries(OTHER_RULES)) {
+  Deno.test(`a rule with ${name} that no scan has seen leaves no file behind`, async () => {
+    const { rig } = await thereAndBack([other], (rig) => (rig.file("new"), copyAndRecord(rig)));
+    await requireCaughtUp(rig);
+  });
+}
+
+Deno.test("only the files since such a rule are judged again, and the marks do not pile up", async () => {
+  const { rig, old } = await thereAndBack([rule("", ["a"])], async (rig) => {
+    for (const name of ["x", "y", "z"]) await (rig.file(name), copyAndRecord(rig));
+  });
+  const marks = await readMarks(await rig.archive());
+  assert.equal(marks.length, 1);
+  assert.ok(firstMarked(marks) > rig.disk.get(old.ino).dataSeq);
+});
+
+Deno.test("a directory that was moved while the rules had no paths is judged again", async () => {
+  const move = (
+    rig: Rig,
+  ) => (rig.disk.rename(rig.disk.at("solo/d"), rig.disk.at("d")), copyAndRecord(rig));
+  const { rig } = await thereAndBack([rule("", ["a"])], move, [rule("solo/", ["a"]), ...BOTH]);
+  await requireCaughtUp(rig);
+});
+
+Deno.test("a target that was drained, and is back before a keeper has looked, gets its packs again", async () => {
+  const { rig } = await thereAndBack([rule("", ["a"])], async (rig) => {
+    rig.set({ catalog: { ...rig.policy.catalog, targets: ["a"] } });
+    await drain(await rig.archive(), { target: "b" });
+  });
+  assert.equal(rig.places.b.packs().length, 0);
+  await requireCaughtUp(rig);
+});
+
+Deno.test("what a keeper of version 0.3 has missed is found once after the upgrade", async () => {
+  const { rig } = await thereAndBack(
+    [rule("", ["a"])],
+    (rig) => (rig.file("new"), copyAndRecord(rig)),
+  );
+  const archive = await rig.archive(), { home } = archive;
+  const { key, next, downloaded, held } = (await home.get("copy.rules"))!;
+  for (const name of await readMarks(archive)) rig.disk.edit(home.stateIno).xattrs.delete(name);
+  await home.set("copy.rules", { key, next, downloaded, held });
+  await requireCaughtUp(rig);
+});
+
+Deno.test("a pin reaches the files of a directory that no walk of meta_seq meets, and status tells until then", async () => {
+  const { rig, files: [x, y] } = await changedTo([rule("", ["a"])]), archive = await rig.archive();
+  const pinOn = (ino: number) => pin(archive, [ino], { until: null, dryRun: false }, () => {});
+  const dir = rig.disk.at("open/x").parent;
+  await pinOn(y.ino);
+  await rig.once();
+  await pinOn(dir);
+  assert.deepEqual(await reasonsOf(rig), ["unchecked"]);
+  rig.step = () => void rig.disk.edit(dir);
+  await rig.once();
+  assert.deepEqual([x.isOffline(), await reasonsOf(rig)], [false, []]);
 });

@@ -21,3 +21,17 @@ adminTest(
   refused 'name only the host that has the tapes of lto' archive run
   test ! -e db; down`,
 );
+
+adminTest(
+  "a mount tells all nodes of a wait that no agent serves, until it has ended",
+  String.raw`. '${new URL("../../../cli/archive.sh", import.meta.url).pathname}'
+  elsewhere() { unshare --uts sh -c 'hostname elsewhere; "$@" || true' sh scoutfs archive status -c $TOML; }
+  configure nas; archive init
+  cp original $MNT/f; archive release --wait $MNT/f
+  cmp original $MNT/f & reader=$!
+  eventually 'scoutfs list-hidden-xattrs $MNT/.archive/state | grep -q waiters'
+  has "$(elsewhere)" "programs wait on $HOSTNAME, and no agent serves them"
+  archive stage $MNT/f; wait $reader
+  eventually '! scoutfs list-hidden-xattrs $MNT/.archive/state | grep -q waiters'
+  down`,
+);
