@@ -1,0 +1,18 @@
+/** Compares a record with the inode that already has its name. */
+
+import { S_IFMT } from "../../../format/linux.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+
+/** Of all but the contents of a regular file. */
+export function differenceOf(info: InodeInfo, record: InodeRecord): string | null {
+  const { mode, uid, gid, target = null, rdev = 0 } = record;
+  if ((info.mode ^ mode) & S_IFMT) return "another type";
+  if (info.target !== target || info.rdev !== rdev) return "other contents";
+  if (info.uid !== uid || info.gid !== gid) return "another owner";
+  return info.mode === mode ? null : "other permissions";
+}
+
+/** Whoever took the name of a private directory must not be handed its files. */
+export const wouldExpose = (info: InodeInfo, record: InodeRecord): boolean =>
+  info.uid !== record.uid && info.uid !== 0 && (record.mode & 0o001) === 0;
