@@ -3,7 +3,8 @@
  * Small saves go on beside it, and are copied and released. That gives back only what they have taken,
  * and so is no progress for those who wait.
  *
- * Invariant: a blockade ends only when there was room for that write, or no mount reports any more.
+ * Invariant: barely enough room ends a blockade only once the wait has ended too, since another node's
+ * small saves can take that room first each time.
  */
 
 import { type Backlog, SMALL_SHARE, type WriterReport } from "../../format/archive_space.ts";
@@ -14,13 +15,16 @@ const BLOCKED_MS = 2000;
 const USUAL_WRITE_BYTES = 1 << 20;
 
 export class Blockade {
-  /** The room beside the reserve that would end it. */
+  /** The room beside the reserve that the longest wait needs, and the same with a write to spare. */
   needs = 0;
-  /** Even with all that can be freed, that room cannot come. */
+  ampleRoom = 0;
+  /** Even with all that can be freed, ample room cannot come. */
   isLastRoom = false;
   #backlog: Backlog | null = null;
   /** The room at its beginning, or at its last gain. */
   #room = Infinity;
+  /** How long the longest wait was when there last was room for it; 0 if there has been none. */
+  #waitedAtRoomMs = 0;
 
   get isOn(): boolean {
     return this.#backlog !== null;
@@ -44,8 +48,11 @@ export class Blockade {
       write = Math.min(USUAL_WRITE_BYTES, smallRoom);
     const longest = reports.toSorted((a, b) => b.waitedMs - a.waitedMs).at(0);
     this.needs = longest?.needs ?? smallRoom + write;
-    if (longest === undefined || room >= this.needs) {
-      [this.#backlog, this.isLastRoom] = [null, false];
+    this.ampleRoom = this.needs + write;
+    const waitedMs = longest?.waitedMs ?? 0, isServed = waitedMs < this.#waitedAtRoomMs;
+    if (room >= this.needs) this.#waitedAtRoomMs = Math.max(waitedMs, BLOCKED_MS);
+    if (longest === undefined || isServed || room >= this.ampleRoom) {
+      [this.#backlog, this.isLastRoom, this.#waitedAtRoomMs] = [null, false, 0];
     } else if (!this.isOn && longest.waitedMs >= BLOCKED_MS) {
       this.#backlog = { seq: await backlogSeq(), leastBytes: smallRoom };
       this.#room = room;

@@ -205,7 +205,7 @@ export class Forecaster {
       RELEASABLE.walk(volume, now),
     ];
     const forReserve = Math.max(0, reserve - free);
-    const forBulk = Math.max(0, reserve + (blockade.isOn ? blockade.needs : 0) - free);
+    const forBulk = Math.max(0, reserve + (blockade.isOn ? blockade.ampleRoom : 0) - free);
     let freeable = await freeableBytes(agent, walks, { enough: forBulk, seq });
     // Files that were finished during this search. Only their own mount knows that the answer is stale.
     const stillWritten = await filesBeingWritten(agent);
