@@ -103,7 +103,11 @@ export async function resolvePaths(
     const infos = (await volume.describe(inos.filter(isFound))).values();
     inos.forEach((ino, i) => {
       const found = isFound(ino) ? infos.next().value! : ino;
-      const result = typeof found === "object" && found !== null ? found : pathError(ENOENT);
+      // A name can go between the two calls, and then reads as one that never was there.
+      const isGone = found instanceof FsError && found.errno === ENOENT;
+      const result = typeof found === "object" && found !== null && !isGone
+        ? found
+        : pathError(ENOENT);
       for (const walk of groups[i]) enter(walk, result, mount);
     });
   }
