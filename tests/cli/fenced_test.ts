@@ -79,6 +79,20 @@ Deno.test("a command that fails, and a mount that runs on, are errors", async ()
   }
 });
 
+Deno.test("the daemon ends the command of a request that is withdrawn", async () => {
+  const { dir, fence } = await request(0);
+  await scanRequests({
+    roots: [`${dir}/fs/scoutfs`],
+    command: { run: "/bin/sh", args: ["-c", `rm -r ${fence}; sleep 20; touch ${dir}/off`] },
+    runner: new FenceRunner(() => {}),
+    serving: new Set(),
+    runsHere: () => false,
+    log() {},
+  });
+  assert.throws(() => Deno.statSync(`${dir}/off`), Deno.errors.NotFound);
+  await Deno.remove(dir, { recursive: true });
+});
+
 Deno.test("a command that hangs is killed with its children, and one not wanted is not run", async () => {
   const runner = new FenceRunner(() => {}, { turnMs: 10, limitMs: 500 });
   const command = { run: "/bin/sh", args: ["-c", "trap '' TERM; sleep 500 & wait"] };

@@ -93,6 +93,12 @@ Deno.test("ipmi: options are passed on, and a lost order is repeated", async () 
   }
 });
 
+Deno.test("ipmi: a lost order is not repeated once the request is withdrawn", async () => {
+  const bmc = `case $* in *off) kill $(cat pid); exit 1;; *) echo Chassis Power is on;; esac`;
+  const { code, calls } = await fence("ipmi", bmc, { args: ["--restart"], seconds: 4 });
+  assert.deepEqual([code, calls.match(/power off/g)!.length], [1, 1]);
+});
+
 Deno.test("ipmi: the command has ended before the host is on again", async () => {
   const bmc =
     `case $* in *" on") while kill -0 $(cat pid); do sleep .1; done;; *) echo Chassis Power is off;; esac`;
