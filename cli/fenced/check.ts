@@ -12,7 +12,7 @@ import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { failureText, type FenceCommand, FenceRunner } from "../../net/fencing/command.ts";
-import { type FailedCheck, recordFenceChecks } from "../mount/fence_checks.ts";
+import { type FailedCheck, failedFenceChecks, recordFenceChecks } from "../mount/fence_checks.ts";
 import { type Found, gather, localMounts, mountsOfHost } from "../status/gather.ts";
 import { statusOf } from "../status/verdict.ts";
 import { printLine } from "../terminal/output.ts";
@@ -55,29 +55,51 @@ export async function checkAll(
   if (mounts.length === 0) printLine("nothing is checked: no volume is mounted on this host");
   let failures = 0;
   for (const mount of mounts) {
-    const failed = await checkVolume(mount, mount.fencing?.command ?? await daemonCommand());
+    const failed = await checkVolume(
+      mount,
+      mount.fencing?.command ?? await daemonCommand().catch(asFailure),
+    );
     recordFenceChecks(mount.fsid, failed);
     failures += failed.length;
   }
   if (failures > 0) throw new FsError(EIO, `hosts that could not be fenced from here: ${failures}`);
 }
 
-async function checkVolume(mount: Found, command: FenceCommand | null): Promise<FailedCheck[]> {
+/** A configuration that cannot be read fences nobody, which `status` must show. */
+const asFailure = (e: unknown) => e instanceof FsError ? e : Promise.reject(e);
+
+async function checkVolume(
+  mount: Found,
+  command: FenceCommand | FsError | null,
+): Promise<FailedCheck[]> {
   const say = (line: string) => printLine(printable(`${mount.mountpoint}: ${line}`));
-  const { members, clients } = statusOf(await gather(mount, () => {})), failed: FailedCheck[] = [];
+  const { members, clients } = statusOf(await gather(mount, () => {}));
   const others = [...members, ...clients].filter(({ rid, state }) =>
     rid !== mount.rid && state === "mounted"
   );
+  // A member that is away just now keeps its last failure.
+  const isAt = (host: string) => ({ address }: { address: string }) =>
+    address.split(":")[0] === host;
+  const failed = failedFenceChecks(mount.fsid).filter(({ address }) =>
+    command !== null && members.some(isAt(address)) && !others.some(isAt(address))
+  );
+  for (const { address, why } of failed) {
+    say(`${address} is away, and has failed its last check: ${why}`);
+  }
+  if (command instanceof FsError && others.length === 0) throw command;
   if (command === null || others.length === 0 || !members.some(({ rid }) => rid === mount.rid)) {
     say("nothing is checked: that takes a member with a fence command, and another mounted host");
     return failed;
   }
-  const passed = checkOf(command.run) === undefined
+  const passed = "run" in command && checkOf(command.run) === undefined
     ? `is not checked: there is no ${command.run}.check`
     : "passes the check";
+  if (!mount.fencing?.command) say("not checked: whether the daemon `scoutfs fenced` runs");
   for (const node of others) {
     const [address] = node.address.split(":"),
-      why = await checkFencing(command, node.rid!, address);
+      why = command instanceof FsError
+        ? command.message
+        : await checkFencing(command, node.rid!, address);
     say(`fencing ${address} ${why === null ? passed : `would fail: ${why}`}`);
     if (why !== null) failed.push({ address, why });
   }
