@@ -155,6 +155,14 @@ function refuseConflicts(volume: Plan["volume"]): void {
       `${other.source} mounts ${other.data} at ${other.mountpoint} already; setup --check examines that`,
     );
   }
+  const namesake = definedVolumes().find((v) =>
+    v.source === source && !isSame(v.mountpoint, mountpoint) && !isSame(v.meta, meta)
+  );
+  if (namesake !== undefined) {
+    throw invalidValue(
+      `${source} is of another volume, at ${namesake.mountpoint}: choose a name with --name`,
+    );
+  }
   checkNotCovered(mountpoint);
   if (runningMount(volume) !== undefined && propertyOf(unit, "ActiveState").startsWith("activ")) {
     return;
