@@ -225,7 +225,7 @@ function isStillMissed({ mount, census, report }: Facts, rid: bigint): boolean {
   if (census.ended.has(rid) || !remembered.some((other) => other.rid === rid)) return false;
   if (report === null) return mount.serverTerm === 0 || mount.serverTerm === mount.watchedTerm;
   const trouble = report.troubled.find((t) => t.rid === ridText(rid))?.trouble;
-  return trouble === undefined ? report.server !== "up" : trouble !== "fenced";
+  return trouble === undefined ? !["up", "busy"].includes(report.server) : trouble !== "fenced";
 }
 
 /** Without a report the device still shows the former leaders that a new one has to fence. */
