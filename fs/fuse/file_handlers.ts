@@ -12,24 +12,20 @@ import { lseek } from "../ops/seek.ts";
 import { setattrJob } from "../ops/setattr.ts";
 import { setU64 } from "../../format/bytes.ts";
 import * as abi from "./abi.ts";
-import { isAgentAlias } from "./aliases.ts";
-import { opensForWriting } from "./kernel_cache.ts";
 import type { FuseRequest } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
 import { readHandler } from "./read_handler.ts";
 import { writeHandler } from "./write_handler.ts";
 import { O_TRUNC } from "../../format/linux.ts";
-
-/** An agent opens a file for writing only to stage or release it. */
-const isWriter = (req: FuseRequest, flags: number): boolean =>
-  opensForWriting(flags) && !isAgentAlias(req.node);
+import { endsWriter, handleFor, isWriter } from "./writer_opens.ts";
 
 export function fileHandlers(context: ServeContext, table: HandlerTable): void {
   const { fs, cache, sizes, times } = context;
 
   const open = (req: FuseRequest, flags: number): Answer => {
-    const ino = req.ino, isAlias = req.node !== ino, writes = isWriter(req, flags);
+    const ino = req.ino, isAlias = req.node !== ino;
+    const handle = handleFor(context, req, flags), writes = isWriter(req.node, handle);
     const opened = run(fs, req, (op) => {
       const inode = getattr(op, fs, ino);
       checkOpen(fs, req, inode, flags);
@@ -46,7 +42,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
       // Direct I/O comes to us anyway; pages of offline data may be locked for long.
       const cached = (answer & abi.FOPEN_DIRECT_IO) === 0 && inode.offlineBlocks === 0;
       if (watched && cached) answer &= ~abi.FOPEN_KEEP_CACHE;
-      return abi.putOpen(req.out.view, 0, flags, answer);
+      return abi.putOpen(req.out.view, 0, handle, answer);
     });
     const ready = (length: number): Answer => {
       const dropped = cache.writing(ino, flags, isAlias);
@@ -67,7 +63,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     return cut instanceof Promise ? cut.then(() => open(req, flags)) : open(req, flags);
   };
   table[abi.RELEASE] = (req) => {
-    if (isWriter(req, req.u32(8))) fs.writers.closed(req.ino);
+    if (endsWriter(req)) fs.writers.closed(req.ino);
     cache.released(req.ino, req.u32(8), req.node !== req.ino);
     fs.refs.release(req.ino);
     sizes.closed(req.ino);

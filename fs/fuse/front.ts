@@ -36,7 +36,9 @@ import { WaitingCallers } from "./waiting_callers.ts";
 const TERMINAL_IOCTLS = 0x54;
 
 export interface FrontParts
-  extends LockParts, Pick<ServeContext, "kernel" | "notifier" | "leases" | "takeData"> {
+  extends
+    LockParts,
+    Pick<ServeContext, "kernel" | "notifier" | "leases" | "takeData" | "isGanesha"> {
   readonly fs: Fs;
   readonly remounts: Pick<Remounts, "readOnly" | "options">;
   /** sync(2) reaches a mount of this kind, if the kernel is new enough. */
@@ -103,6 +105,7 @@ function contextOf(parts: FrontParts, probes: SizeProbes): ServeContext {
       return parts.getsSync && kernel.syncfs;
     },
     takeData: parts.takeData,
+    isGanesha: parts.isGanesha,
   };
 }
 

@@ -28,6 +28,8 @@ export interface ServeContext {
   readonly kernel: KernelFeatures;
   /** sync(2) reaches us: the mount is on a block device, the kernel new enough. */
   readonly syncArrives: boolean;
+  /** Whether a thread belongs to NFS-Ganesha. Absent: none does. */
+  readonly isGanesha?: ((thread: number) => boolean) | undefined;
   /** A page-aligned buffer for the answer's data, see FuseSession. */
   takeData(req: FuseRequest, bytes: number): Uint8Array;
 }

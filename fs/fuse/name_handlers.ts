@@ -9,7 +9,6 @@ import { create, link, lookup, readlink, rmdir, symlink, tmpfile, unlink } from 
 import { rename } from "../ops/rename.ts";
 import { setattrJob } from "../ops/setattr.ts";
 import * as abi from "./abi.ts";
-import { opensForWriting } from "./kernel_cache.ts";
 import type { KnownNames } from "./known_names.ts";
 import { LEASE_MS } from "./name_leases.ts";
 import { lookupToOpen } from "./open_existing.ts";
@@ -17,6 +16,7 @@ import type { FuseRequest } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
 import { decodeRdev, O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
+import { handleFor, isWriter } from "./writer_opens.ts";
 
 const O_EXCL = 0o200;
 
@@ -52,19 +52,19 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
   /** A new file that is open at once. */
   const opened = (req: FuseRequest, flags: number, make: (op: Op) => number): Answer =>
     run(fs, req, (op) => {
-      const ino = make(op);
+      const handle = handleFor(context, req, flags), ino = make(op);
       const inode = resultOf(op);
       fs.refs.open(ino);
-      if (opensForWriting(flags)) fs.writers.opened(ino);
+      if (isWriter(ino, handle)) fs.writers.opened(ino);
       req.undo = () => {
-        if (opensForWriting(flags)) fs.writers.closed(ino);
+        if (isWriter(ino, handle)) fs.writers.closed(ino);
         context.cache.released(ino, flags);
         fs.refs.release(ino);
         fs.refs.forget(ino, 1);
       };
       const v = req.out.view;
       const at = abi.putEntry(v, 0, ino, inode);
-      return at + abi.putOpen(v, at, flags, context.cache.opened(ino, inode, flags));
+      return at + abi.putOpen(v, at, handle, context.cache.opened(ino, inode, flags));
     });
 
   table[abi.LOOKUP] = (req) => {

@@ -5,7 +5,7 @@ import type { Fs } from "../engine/fs.ts";
 import { FsError } from "../io/errors.ts";
 import type { BlockingCalls } from "../sys/blocking_calls.ts";
 import { processMemory } from "../sys/caller_memory.ts";
-import { ProcThreads } from "../sys/caller_threads.ts";
+import { ganeshaThreads, ProcThreads } from "../sys/caller_threads.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
 import { leaseHost } from "../sys/reply_watch.ts";
 import * as abi from "./abi.ts";
@@ -68,6 +68,7 @@ export function serve(options: ServeOptions): FuseSession {
     getsSync: options.blockDevice && options.imageFile !== true,
     hiddenFiles: options.hiddenFiles ?? new Map(),
     threads: new ProcThreads(calls, device),
+    isGanesha: ganeshaThreads(),
     copyMemory: processMemory(calls),
     parked: (unique) => session.parked(unique),
     receive,

@@ -135,7 +135,7 @@ export class ProcThreads implements CallerThreads {
 
   async nfsServerOf(thread: number): Promise<NfsServer | null> {
     if (threadName(thread) !== "nfsd") {
-      return threadName(this.processOf(thread)) === "ganesha.nfsd" ? "ganesha" : null;
+      return isGanesha(thread) ? "ganesha" : null;
     }
     const flags = Number((await this.#read(`/proc/${thread}/stat`))?.split(" ")[8]);
     return (flags & PF_KTHREAD) !== 0 ? "kernel" : null;
@@ -179,4 +179,26 @@ export class ProcThreads implements CallerThreads {
       closeFd(fd);
     }
   }
+}
+
+function isGanesha(thread: number): boolean {
+  const [leader = 0] = threadsOf(thread);
+  return threadName(leader) === "ganesha.nfsd";
+}
+
+/** The numbers of threads are used again, so answers are kept only for so long. */
+const ANSWER_MS = 1000;
+
+/** Tells Ganesha's threads, cheaply enough for each open. */
+export function ganeshaThreads(): (thread: number) => boolean {
+  const known = new Map<number, boolean>();
+  let since = 0;
+  return (thread) => {
+    if (performance.now() - since > ANSWER_MS) {
+      known.clear();
+      since = performance.now();
+    }
+    if (!known.has(thread)) known.set(thread, isGanesha(thread));
+    return known.get(thread)!;
+  };
 }

@@ -35,3 +35,15 @@ adminTest(
   eventually '! scoutfs list-hidden-xattrs $MNT/.archive/state | grep -q waiters'
   down`,
 );
+
+adminTest(
+  "a file that only Ganesha keeps open is released, and its close ends no other program's open",
+  String.raw`. '${new URL("../../../cli/archive.sh", import.meta.url).pathname}'
+  configure nas; archive init; cp /bin/bash ganesha.nfsd; mkfifo end
+  cp original $MNT/shared; exec 7>>$MNT/shared
+  ./ganesha.nfsd -c "exec 8>$MNT/own; cat original >&8; : >>$MNT/shared; : >ready; read <end" & server=$!
+  eventually 'test -e ready'
+  archive copy -r $MNT; archive release -r $MNT || true
+  is $(online_blocks $MNT/own) 0; is_online $MNT/shared
+  echo >end; wait $server; exec 7>&-; down`,
+);
