@@ -240,17 +240,18 @@ async function releaseExcept(
 }
 
 /**
- * A write waits until all of its file is online. So a program that has opened a file larger than the
- * device for writing can only read it, and only if its parts make room for each other.
+ * A write waits until all of its file is online. So a program that has opened a partly offline file for
+ * writing only reads it so far, and may get to its end only if its parts make room for each other.
  */
-async function canBeWritten({ volume }: Agent, { info }: Subject): Promise<boolean> {
-  return (info.onlineBlocks + info.offlineBlocks) * SM_SIZE <= (await volume.dataSpace()).total;
-}
+const canBeWritten = ({ info }: Subject): boolean => info.offlineBlocks === 0;
+
+export const isOpenForWriting = async (agent: Agent, file: Subject): Promise<boolean> =>
+  (await agent.volume.openForWriting([file.info.ino])).size > 0;
 
 /** Whether its rule, a pin or a writer keeps the parts of the file from being released. */
 export async function isKeptOnline(agent: Agent, file: Subject): Promise<boolean> {
   if (file.verdict?.release === false || file.verdict?.copies.length === 0) return true;
-  if ((await openAmong(agent, [file])).size > 0 && await canBeWritten(agent, file)) return true;
+  if (canBeWritten(file) && await isOpenForWriting(agent, file)) return true;
   return !isUnpinned((await pinsOfFiles(agent, [file]))(file));
 }
 
@@ -264,7 +265,7 @@ export async function releaseAround(agent: Agent, file: Subject, kept: Range): P
   if (await obstacleOf(new Proofs(agent, await Copies.of(agent)), file) !== null) return false;
   const head = headOf(file), offset = Math.max(kept.offset, head.length);
   const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];
-  await releaseExcept(volume, file, [head, ...rest], await canBeWritten(agent, file))
+  await releaseExcept(volume, file, [head, ...rest], canBeWritten(file))
     .catch(nullFor(EBUSY));
   await volume.sync();
   const freed = info.onlineBlocks - (await describeOne(volume, info.ino)).onlineBlocks;

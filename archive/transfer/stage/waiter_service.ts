@@ -6,7 +6,7 @@
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
-import { EAGAIN, EIO, ENODATA, ENOENT } from "../../../format/errno.ts";
+import { EAGAIN, EIO, ENODATA, ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
@@ -23,6 +23,7 @@ import type { Allowances, Settle } from "../read/allowances.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import type { Via } from "../read/fetch.ts";
 import { expectReadsOf } from "../read/recorded.ts";
+import { isOpenForWriting } from "../space/release.ts";
 import { Neighbours } from "./neighbours.ts";
 import { Prepaid } from "../read/prepaid.ts";
 import { Progress } from "./progress.ts";
@@ -223,6 +224,15 @@ export class WaiterService {
       await fail(failure.errno);
       return true;
     }
+    if (failure instanceof NoRoomError && await this.#waitsInVain(one, failure)) {
+      agent.monitor.logFailure("stage", {
+        ino: waiter.ino,
+        path: nameOf(file),
+        reason: failure.message,
+      });
+      await fail(ENOSPC);
+      return true;
+    }
     const { result, path, reason, isThawing } = await outcomeOfStaging(
       agent,
       file,
@@ -238,6 +248,14 @@ export class WaiterService {
       agent.monitor.raise("staging", `${path} waits: ${reason}`);
     }
     return result !== "later";
+  }
+
+  /** A program whose own open files hold the room would wait for itself, so it fails as a writer does. */
+  async #waitsInVain({ agent, wait, file }: Case, { isPassing }: NoRoomError): Promise<boolean> {
+    const { clock, policy, targets, destinations } = agent;
+    if (isPassing || clock.now() - wait.since < policy.writeWaitMs) return false;
+    return !targets.keys().some((name) => destinations.isFailing(name)) &&
+      await isOpenForWriting(agent, file);
   }
 
   /** Stages as much of the file as the waiter and the rule call for. Returns the failure. */

@@ -8,7 +8,7 @@ import { type FileFinding, verifyOnline } from "../../../archive/upkeep/verify/v
 import { restore } from "../../../archive/transfer/restore/restore.ts";
 import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { FOREVER, PINS } from "../../../archive/stored/state/queues.ts";
-import { EIO } from "../../../format/errno.ts";
+import { EIO, ENOSPC } from "../../../format/errno.ts";
 import { BLOCK, offlineBlocks, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { readAll, readAt } from "./readers.ts";
@@ -296,7 +296,7 @@ Deno.test("chunks whose checksums arrive late and in any order are staged only i
   assert.ok(mostUnderWay > 1 && mostUnderWay <= 4, `${mostUnderWay} chunks at once`);
 });
 
-Deno.test("no part of a file goes under its writer, unless it is too large to be written", async () => {
+Deno.test("no part of a file goes under its writer, unless it is partly offline", async () => {
   const { rig, file } = await released(["a"], { keepOnline: BLOCK }), { disk } = rig;
   await rig.stage();
   rig.before(/^release$/, () => disk.writers.add(new Set([file.ino])));
@@ -307,4 +307,16 @@ Deno.test("no part of a file goes under its writer, unless it is too large to be
   assert.equal(await rig.release({ force: true }), "f done");
   disk.capacity = 50 * CHUNK;
   await rig.whileServing(async () => assert.equal(await readAll(rig, file), 0));
+});
+
+Deno.test("a program that only reads the files which it has open for writing never waits for itself", async () => {
+  for (const [room, errno] of [[20 * CHUNK, 0], [0, ENOSPC]]) {
+    const { rig, file } = await released(["a"]), other = rig.file("other", file.data.length);
+    await rig.copy();
+    rig.disk.writers.add(new Set([file.ino, other.ino]));
+    rig.disk.capacity = rig.disk.usedBytes + room;
+    rig.set({ writeWaitMs: 1000 });
+    await rig.whileServing(async () => assert.equal(await readAll(rig, file), errno));
+    other.reads();
+  }
 });
