@@ -245,6 +245,14 @@ async function releaseExcept(
  */
 const canBeWritten = ({ info }: Subject): boolean => info.offlineBlocks === 0;
 
+/** Whether `fallocate` may have reserved holes of the file, or space behind its end. */
+async function hasReservation({ volume }: Agent, { info: { ino } }: Subject): Promise<boolean> {
+  const [now] = await volume.measure([ino]);
+  if (now instanceof FsError) return true;
+  const hasHoles = (now.onlineBlocks + now.offlineBlocks) * SM_SIZE < now.size;
+  return now.allocation.behindEnd > 0 || (hasHoles && now.allocation.unwritten > 0);
+}
+
 export const isOpenForWriting = async (agent: Agent, file: Subject): Promise<boolean> =>
   (await agent.volume.openForWriting([file.info.ino])).size > 0;
 
@@ -265,7 +273,8 @@ export async function releaseAround(agent: Agent, file: Subject, kept: Range): P
   if (await obstacleOf(new Proofs(agent, await Copies.of(agent)), file) !== null) return false;
   const head = headOf(file), offset = Math.max(kept.offset, head.length);
   const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];
-  await releaseExcept(volume, file, [head, ...rest], canBeWritten(file))
+  const sparesWriters = canBeWritten(file) || await hasReservation(agent, file);
+  await releaseExcept(volume, file, [head, ...rest], sparesWriters)
     .catch(nullFor(EBUSY));
   await volume.sync();
   const freed = info.onlineBlocks - (await describeOne(volume, info.ino)).onlineBlocks;

@@ -13,7 +13,7 @@ import { endOf } from "../../stored/pack/sparse_map.ts";
 import { originOf } from "../../stored/state/origin.ts";
 import { blocksOf } from "../read/compare.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
-import { isKeptOnline, releaseAround } from "../space/release.ts";
+import { isKeptOnline, isOpenForWriting, releaseAround } from "../space/release.ts";
 import { NoRoomError, type Room, roomFor } from "../space/room.ts";
 import {
   bytesLacking,
@@ -107,7 +107,9 @@ export async function stagePart(
  */
 async function bytesToClaim(agent: Agent, file: Subject, part: Part): Promise<number> {
   const { info } = file, online = info.onlineBlocks * SM_SIZE;
-  if (online === 0 || !await isKeptOnline(agent, file)) return part.bytes;
+  if (online === 0) return part.bytes;
+  // Only its own reader can take parts from a file that is open for writing.
+  if (!await isKeptOnline(agent, file) && !await isOpenForWriting(agent, file)) return part.bytes;
   return Math.max(part.bytes, Math.min(bytesLacking(info), 2 * part.bytes + online));
 }
 

@@ -224,11 +224,11 @@ export class WaiterService {
       await fail(failure.errno);
       return true;
     }
-    if (failure instanceof NoRoomError && await this.#waitsInVain(one, failure)) {
+    if (await this.#waitsInVain(one, failure)) {
       agent.monitor.logFailure("stage", {
         ino: waiter.ino,
         path: nameOf(file),
-        reason: failure.message,
+        reason: failure!.message,
       });
       await fail(ENOSPC);
       return true;
@@ -251,10 +251,13 @@ export class WaiterService {
   }
 
   /** A program whose own open files hold the room would wait for itself, so it fails as a writer does. */
-  async #waitsInVain({ agent, wait, file }: Case, { isPassing }: NoRoomError): Promise<boolean> {
-    const { clock, policy, targets, destinations } = agent;
-    if (isPassing || clock.now() - wait.since < policy.writeWaitMs) return false;
-    return !targets.keys().some((name) => destinations.isFailing(name)) &&
+  async #waitsInVain({ agent, wait, file }: Case, failure: FsError | null): Promise<boolean> {
+    const { clock, policy, targets, destinations } = agent, now = clock.now();
+    const lacksOnlyRoom = failure instanceof NoRoomError && !failure.isPassing &&
+      !targets.keys().some((name) => destinations.isFailing(name));
+    // The time of a thaw or an outage before that does not count.
+    wait.lacksRoomSince = lacksOnlyRoom ? wait.lacksRoomSince ?? now : undefined;
+    return lacksOnlyRoom && now - wait.lacksRoomSince! >= policy.writeWaitMs &&
       await isOpenForWriting(agent, file);
   }
 

@@ -35,6 +35,8 @@ export interface Wait {
   servedAt?: number;
   /** Why its last recall could not serve it. */
   obstacle?: FsError | null;
+  /** Since when each try has failed for lack of room alone. */
+  lacksRoomSince?: number | undefined;
 }
 
 /** A wait, as `top` shows it. */

@@ -320,3 +320,14 @@ Deno.test("a program that only reads the files which it has open for writing nev
     other.reads();
   }
 });
+
+Deno.test("a partly offline file that is open for writing leaves room for others, and keeps its reservation", async () => {
+  const { rig, file } = await released(["a"]), { disk } = rig;
+  disk.writers.add(new Set([file.ino]));
+  disk.edit(file.ino).behindEnd = BLOCK;
+  disk.capacity = 40 * CHUNK;
+  rig.set({ writeWaitMs: 1000 });
+  await rig.whileServing(async () => assert.equal(await readAll(rig, file), ENOSPC));
+  assert.equal(disk.get(file.ino).behindEnd, BLOCK);
+  assert.ok(disk.usedBytes <= disk.capacity / 2, `${disk.usedBytes} bytes are used`);
+});
