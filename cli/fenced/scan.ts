@@ -8,8 +8,6 @@
 
 import { failureText, type FenceCommand, type FenceRunner } from "../../net/fencing/command.ts";
 
-const WATCH_MS = 200;
-
 export interface ScanEnv {
   /** Directories with one directory per mount, such as /run/scoutfs/fs/scoutfs. */
   readonly roots: readonly string[];
@@ -53,14 +51,10 @@ async function serve(env: ScanEnv, mount: string, dir: string): Promise<boolean>
   env.log(`server ${mount} fencing rid ${rid} at IP ${ip} for ${read("reason") ?? "unknown"}`);
   let words = "";
   explain(dir, failureText(env.command.run, null, words));
-  // Once the request has gone, the host may be back, and the command could only switch it off again.
-  const stop = new AbortController(),
-    watch = setInterval(() => read("rid") ?? stop.abort(), WATCH_MS);
   const status = await env.runner.run(env.command, rid, ip, isOpen, {
-    stop: stop.signal,
+    requestDir: dir,
     onWords: (latest) => explain(dir, failureText(env.command.run, null, words = latest)),
-  }).finally(() => clearInterval(watch));
-  if (stop.signal.aborted) env.log(`server ${mount} withdrew its request for rid ${rid}`);
+  });
   if (status === null) return false;
   let answer = "fenced";
   if (status !== 0) {

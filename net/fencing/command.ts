@@ -28,6 +28,8 @@ const LAUNCHER = ["sh", "-c", `trap '' PIPE; exec "$@" 2>&1`, "sh"];
 
 export interface RunOptions {
   readonly stop?: AbortSignal;
+  /** It goes when the request is withdrawn, which a command that gets no `stop` can look for. */
+  readonly requestDir?: string;
   /** Gets the command's last lines as one, whenever they change. */
   readonly onWords?: (words: string) => void;
 }
@@ -65,7 +67,7 @@ export class FenceRunner {
     { run, args }: FenceCommand,
     rid: string,
     ip: string,
-    { stop = new AbortController().signal, onWords = () => {} }: RunOptions,
+    { stop = new AbortController().signal, onWords = () => {}, requestDir = "" }: RunOptions,
   ): Promise<number | null> {
     const seconds = this.times.limitMs / 1000;
     try {
@@ -76,6 +78,7 @@ export class FenceRunner {
           PATH: [Deno.env.get("PATH"), SYSTEM_PATH].filter(Boolean).join(":"),
           SCOUTFS_FENCED_REQ_RID: rid,
           SCOUTFS_FENCED_REQ_IP: ip,
+          ...requestDir && { SCOUTFS_FENCED_REQ_DIR: requestDir },
         },
         stdin: "null",
         stdout: "piped",

@@ -79,17 +79,29 @@ Deno.test("a command that fails, and a mount that runs on, are errors", async ()
   }
 });
 
-Deno.test("the daemon ends the command of a request that is withdrawn", async () => {
-  const { dir, fence } = await request(0);
+Deno.test("under the daemon, ipmi repeats no order for a request that is withdrawn", async () => {
+  const { dir, fence } = await request(0),
+    ipmi = new URL("../../packaging/fence/ipmi", import.meta.url).pathname;
+  const mock =
+    `#!/bin/sh\ncase $* in *off) echo off >>${dir}/orders; rm -r ${fence};; esac; exit 1\n`;
+  Deno.writeTextFileSync(`${dir}/ipmitool`, mock, { mode: 0o755 });
+  Deno.writeTextFileSync(`${dir}/bmc`, "192.0.2.7 bmc.invalid\n");
+  Deno.writeTextFileSync(`${dir}/bmc.password`, "secret\n");
+  const args = [
+    `PATH=${dir}:/usr/bin:/bin`,
+    `SCOUTFS_FENCE_DIR=${dir}`,
+    "SCOUTFS_FENCE_SECONDS=4",
+    ipmi,
+  ];
   await scanRequests({
     roots: [`${dir}/fs/scoutfs`],
-    command: { run: "/bin/sh", args: ["-c", `rm -r ${fence}; sleep 20; touch ${dir}/off`] },
+    command: { run: "env", args },
     runner: new FenceRunner(() => {}),
     serving: new Set(),
     runsHere: () => false,
     log() {},
   });
-  assert.throws(() => Deno.statSync(`${dir}/off`), Deno.errors.NotFound);
+  assert.equal(Deno.readTextFileSync(`${dir}/orders`), "off\n");
   await Deno.remove(dir, { recursive: true });
 });
 
