@@ -213,7 +213,7 @@ archiveTest(
   "an agent whose hashing thread fails says so and ends, and the next one makes the copy",
   String.raw`
   configure main; archive init; cp original $MNT/f
-  install_for_users; rm program/dist/archive/targets/hashing/hash_worker.ts
+  install_for_users; rm program/dist/archive/stored/targets/hashing/hash_worker.ts
   status=0; timeout 120 program/packaging/launcher.sh archive run -c $TOML 2>agent.log || status=$?
   has "$(<agent.log)" 'internal error: .*a hashing thread has failed'; is $status 1
   has "$(archive run --once)" '^copied 1 file'
