@@ -115,8 +115,11 @@ export async function reclaim(
     if (await home.get("reclaim.failed") !== null) await home.set("reclaim.failed", null);
   }
   pass.tellRest();
-  // The keeper gets them from `reclaimIfDue`.
-  for (const found of options.term ? [] : revived(problems)) archive.monitor.show(found);
+  for (const subject of [OLD_POINTS, NO_ROOM, SUBJECT]) {
+    const found = revived(problems).find((one) => one.subject === subject);
+    if (found === undefined) archive.monitor.clear(subject);
+    else archive.monitor.show(found);
+  }
   return done;
 }
 
