@@ -16,6 +16,7 @@ import { type FailedCheck, failedFenceChecks, recordFenceChecks } from "../mount
 import { type Found, gather, localMounts, mountsOfHost } from "../status/gather.ts";
 import { statusOf } from "../status/verdict.ts";
 import { printLine } from "../terminal/output.ts";
+import { daemonRuns, NO_DAEMON } from "./daemon_process.ts";
 
 export function whyNotRunnable(run: string): string | null {
   try {
@@ -94,11 +95,13 @@ async function checkVolume(
   const passed = "run" in command && checkOf(command.run) === undefined
     ? `is not checked: there is no ${command.run}.check`
     : "passes the check";
-  if (!mount.fencing?.command) say("not checked: whether the daemon `scoutfs fenced` runs");
+  const lacksDaemon = !mount.fencing?.command && !mount.fencing?.disks && !daemonRuns();
   for (const node of others) {
     const [address] = node.address.split(":"),
       why = command instanceof FsError
         ? command.message
+        : lacksDaemon
+        ? NO_DAEMON
         : await checkFencing(command, node.rid!, address);
     say(`fencing ${address} ${why === null ? passed : `would fail: ${why}`}`);
     if (why !== null) failed.push({ address, why });

@@ -12,6 +12,7 @@ import { exists } from "../../fs/sys/paths.ts";
 import { formatAddr, listenSocket, udpSocket } from "../../fs/sys/sockets.ts";
 import { type ClusterKey, fingerprintOf } from "../../net/keys/keyring.ts";
 import { checkFencing, checkOf, whyNotRunnable } from "../fenced/check.ts";
+import { daemonRuns, NO_DAEMON } from "../fenced/daemon_process.ts";
 import { readKeys } from "../mount/key_file.ts";
 import { withNetwork } from "../mount/network.ts";
 import { statusByChild } from "../status/child.ts";
@@ -139,7 +140,9 @@ function fencingWithoutCommand(
     return ok("both devices are whole SCSI disks; mounting tries their reservations");
   }
   if (isEnabled("scoutfs-fenced")) {
-    return ok("scoutfs-fenced is enabled; fenced --check examines its command");
+    return daemonRuns()
+      ? ok("scoutfs-fenced is enabled and runs; fenced --check examines its command")
+      : error(NO_DAEMON);
   }
   return slots.length + openSlots > 1 || mounts.length > 1
     ? error("this member has no way to fence another host")

@@ -36,12 +36,16 @@ const SCRIPT = String.raw`
   unchanged setup meta data vol; [ $code = 0 ]
   refused 'vol.conf: differs' meta data vol -o noatime
   refused 'vol.conf mounts' meta data other
+  scoutfs mkfs -Q0,127.0.0.1,$PORT --size 1G meta2 data2
+  refused 'vol.conf is of another volume.*--name' meta2 data2 second/vol --force
   setup meta data vol -o noatime --force; grep noatime /etc/scoutfs/vol.conf
   [ "$(cat /etc/scoutfs/cluster.key)" = "$key" ]
 
   echo "$PWD/data /by/hand scoutfs metadev_path=$PWD/meta,quorum_slot_nr=1,_netdev 0 0" >/etc/fstab
   unchanged scoutfs setup --check; [ $code = 1 ]
   grep 'ok: scoutfs@vol is enabled' said; grep 'error: this member has no way to fence' said
+  systemctl enable scoutfs-fenced; unchanged scoutfs setup --check
+  grep 'error: the daemon scoutfs-fenced does not run' said
   [ ! -e fenced ]`;
 
 mountTest("setup checks first, writes once, and replaces nothing unasked", {}, async (v) => {

@@ -104,6 +104,14 @@ Deno.test("a leader whose metadata device is silent is a warning, until it answe
   assert.equal(verdict(await factsOf(c, own)), gone);
 });
 
+Deno.test("a server that runs, even busy, overrules an old record of failed fencing", async () => {
+  const { c, clients: [own, { rid, addr }] } = await cluster(), facts = await factsOf(c, own);
+  const census = { ...facts.census, fenceFailures: [{ rid, addr, why: "no session" }] };
+  const advisesOff = (server: Report["server"]) =>
+    verdict({ ...facts, census, report: { ...facts.report!, server } }).includes("--is-off");
+  assert.deepEqual((["up", "busy", "starting"] as const).map(advisesOff), [false, false, true]);
+});
+
 Deno.test("a leader whose metadata device fails is a warning", async () => {
   const { c, clients: [own] } = await cluster();
   c.leader!.quorumQueue.read = () => Promise.reject(new DeviceError("meta", "no path"));
