@@ -8,17 +8,21 @@ import { preempt } from "../../net/fencing/reservations.ts";
 import { sharedDisk } from "./registration.ts";
 import type { WorkerContext } from "./worker.ts";
 
+export function fenceHookOf({ init, reactor, log }: WorkerContext): FenceHook | null {
+  const { fenceRun, fenceRunArgs } = init.options;
+  return fenceRun === ""
+    ? null
+    : new FenceHook(fenceRun, fenceRunArgs, log, (p) => reactor.outside(p));
+}
+
 /** `devices`: the metadata device first. */
 export function fenceAgentsOf(
   { init, reactor, log }: WorkerContext,
   devices: readonly BlockDevice[],
+  hook: FenceHook | null,
 ): FenceAgent[] {
-  const { fence, fenceRun, fenceRunArgs } = init.options;
   const directory = new FenceDirectory(reactor, init.runtimeDir, init.fsid, init.rid, log);
-  const hook = fenceRun === ""
-    ? null
-    : new FenceHook(fenceRun, fenceRunArgs, log, (p) => reactor.outside(p));
-  if (fence !== "scsi") return hook === null ? [directory] : [directory, hook];
+  if (init.options.fence !== "scsi") return hook === null ? [directory] : [directory, hook];
   const disks = devices.map(sharedDisk);
   return [
     directory,

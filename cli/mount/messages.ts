@@ -131,6 +131,8 @@ export type ToMain =
   | { is: "watched"; server: Ipv4Addr; term: number; summary: HealthSummary }
   /** server: the answer to "retire". */
   | { is: "retired" }
+  /** server: follows "retired". */
+  | { is: "fenceCommandsEnded" }
   /** server: a term could not begin. */
   | { is: "serverFailed"; errno: number; message: string }
   | { is: "keyRefused"; refusal: KeyRefusal }

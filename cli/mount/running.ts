@@ -191,6 +191,7 @@ export class RunningMount {
       this.#log(`mount given up: ${e instanceof Error ? e.message : e}`);
       this.#workers.send("fs", { do: "leave" });
       await this.#leaveCluster();
+      await this.#outlastFenceCommands();
       throw e;
     }
     this.#log("mounted");
@@ -267,6 +268,14 @@ export class RunningMount {
     // On a block device umount(8) waits a moment for this: then nothing of the mount is left.
     workers.send("fs", { do: "released" });
     await this.#unlessFailed(workers.said("fs", "ended"));
+    await this.#outlastFenceCommands();
+  }
+
+  /** systemd kills what a service leaves running, and a fenced host would then stay switched off. */
+  async #outlastFenceCommands(): Promise<void> {
+    const isService = this.#params.cutOffMs !== null;
+    if (!isService || !this.#workers.has("server")) return;
+    await this.#unlessFailed(this.#workers.said("server", "fenceCommandsEnded"));
   }
 
   /** Afterwards this mount writes nothing, and nobody has to fence it. */

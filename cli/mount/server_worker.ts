@@ -12,7 +12,7 @@ import { Server } from "../../net/server/server.ts";
 import { openServerStore } from "../../net/store/store.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import { recordFatalDamage } from "./fatal_damage.ts";
-import { fenceAgentsOf } from "./fence_agents.ts";
+import { fenceAgentsOf, fenceHookOf } from "./fence_agents.ts";
 import type { ToFs, ToQuorum, ToServer } from "./messages.ts";
 import { ownSlot } from "./own_slot.ts";
 import { guardedNetwork } from "./network.ts";
@@ -28,7 +28,8 @@ runWorker<ToServer>((context) => {
   const dataQueue = openQueue(context, data, "discards");
   const random = new SystemRandom();
   const name = mountName(init.fsid, init.rid);
-  const fenceAgents = fenceAgentsOf(context, [device, data]);
+  const hook = fenceHookOf(context);
+  const fenceAgents = fenceAgentsOf(context, [device, data], hook);
   const slots = slotsOf(readSuperBlock(device).qconf, ownSlot(init.options));
   const tellQuorum = (message: ToQuorum) => post(init.quorumBox, message);
   const rollCall = new Question<number[]>(() => tellQuorum({ do: "callRoll" }));
@@ -105,6 +106,7 @@ runWorker<ToServer>((context) => {
     } else if (message.do === "retire") {
       server.retire();
       tell({ is: "retired" });
+      void Promise.resolve(hook?.untilQuiet()).then(() => tell({ is: "fenceCommandsEnded" }));
     } else {
       server.stop();
     }

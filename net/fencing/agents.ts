@@ -173,6 +173,7 @@ function written(path: string): boolean {
 export class FenceHook implements FenceAgent {
   readonly #runner: FenceRunner;
   readonly #live = new Map<bigint, { request: FenceRequest; stop: AbortController }>();
+  #quiet = Promise.resolve();
 
   /** `command` and `args` as the daemon's SCOUTFS_FENCED_RUN and SCOUTFS_FENCED_RUN_ARGS. */
   constructor(
@@ -203,8 +204,9 @@ export class FenceHook implements FenceAgent {
         explain(null);
       },
     });
+    const quiet = this.outside(ran.then(() => this.#runner.untilQuiet()));
+    this.#quiet = this.#quiet.then(() => quiet);
     void this.outside(ran).then((status) => {
-      void this.outside(this.#runner.untilQuiet());
       if (status === null) return;
       if (status === 0) return answer(true);
       explain(status);
@@ -212,6 +214,11 @@ export class FenceHook implements FenceAgent {
       void this.outside(new Promise((resolve) => setTimeout(resolve, this.failurePauseMs)))
         .then(() => answer(false));
     });
+  }
+
+  /** Waits for the commands so far and for what they have left running, each within its limit. */
+  untilQuiet(): Promise<void> {
+    return this.#quiet;
   }
 
   /** Where the proof came from elsewhere, the command could only switch off a host that is back. */
