@@ -11,4 +11,5 @@ export IPMI_PASSWORD
 options=
 case $1 in -*) options=$* ;; esac
 set -f
-power() (begin && exec ipmitool -I lanplus -N 2 -R 2 -H "$bmc" -U "$user" -E $options chassis power "$1")
+exec_power() { exec ipmitool -I lanplus -N 2 -R 2 -H "$bmc" -U "$user" -E $options chassis power "$1"; }
+power() (begin && exec_power "$1")

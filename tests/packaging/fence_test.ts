@@ -99,6 +99,18 @@ Deno.test("ipmi: a lost order is not repeated once the request is withdrawn", as
   assert.deepEqual([code, calls.match(/power off/g)!.length], [1, 1]);
 });
 
+Deno.test("ipmi: a withdrawal ends a connecting ipmitool, and undoes an order that was sent", async () => {
+  for (const power of ["on", "off"]) {
+    const bmc = `case $* in
+      *off) echo ${power} >power; kill $(cat pid); i=0
+        while [ $((i += 1)) -lt 200 ]; do sleep .1; done; echo connected >>calls;;
+      *" on") echo on >power;; *) echo Chassis Power is $(cat power);; esac`;
+    const { calls } = await fence("ipmi", bmc, { args: ["--restart"] });
+    assert.doesNotMatch(calls, /connected/);
+    assert.equal(calls.includes("power on"), power === "off");
+  }
+});
+
 Deno.test("ipmi: the command has ended before the host is on again", async () => {
   const bmc =
     `case $* in *" on") while kill -0 $(cat pid); do sleep .1; done;; *) echo Chassis Power is off;; esac`;
