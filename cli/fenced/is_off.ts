@@ -25,8 +25,8 @@ import { signOfLife, type Suspect } from "./signs_of_life.ts";
 
 /** A leader reads the list every second, but an election may come first. */
 const RECLAIM_SECS = 30;
-/** Leaders change while fencing fails, so one question can fall between two of them. */
-const LEADER_TRIES = 3;
+/** Leaders change while fencing fails, and an election can take several heartbeat timeouts. */
+const LEADER_WAIT_MS = 30_000;
 
 export async function confirmOff(
   host: string,
@@ -82,14 +82,14 @@ function suspectAt(ip: string, { mounts, slots }: Census): Suspect {
 
 /** To a host whose own network is down, all others look dead. */
 async function refuseIfCutOff(mount: Found): Promise<void> {
-  for (let tries = 0; tries < LEADER_TRIES; tries++) {
+  for (const end = performance.now() + LEADER_WAIT_MS; performance.now() < end;) {
     if ((await gather(mount, () => {})).report !== null) return;
     await pause(1000);
   }
   throw new FsError(
     EBUSY,
     "nothing was confirmed: no leader answers, so this host may be the one that is cut off; " +
-      "a majority of the members must run",
+      "boot a majority of the members and repeat this, or see 'When no leader answers' in fencing.md",
   );
 }
 
