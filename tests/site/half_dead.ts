@@ -23,6 +23,11 @@ export async function followersOf(site: Site): Promise<Host[]> {
   return site.hosts.filter((_, i) => !leads[i]);
 }
 
+export async function leaderOf(site: Site): Promise<Host> {
+  const followers = await followersOf(site);
+  return site.hosts.find((host) => !followers.includes(host)) ?? assert.fail("nobody leads");
+}
+
 async function untilSaid(hosts: readonly Host[], what: string, verdict: string): Promise<void> {
   for (const host of hosts) {
     await until(
@@ -71,14 +76,24 @@ export const splitOneWay: HalfDeath = (site, victim) =>
     await untilSaid(othersOf(site, victim), "the cut-off host", addressOf(victim));
   });
 
+/** The victim may also be the leader. */
+export const suspendHost: HalfDeath = (site, victim) =>
+  fencing(site, victim, () => site.suspend(victim));
+
+/** Returns what repairs them. */
+export function breakControllers(site: Site): () => void {
+  const tool = `${site.dir}/shared/bin/ipmitool`, working = Deno.readTextFileSync(tool);
+  Deno.writeTextFileSync(tool, "#!/bin/sh\nsleep 8; echo no session >&2; exit 1\n");
+  return () => Deno.writeTextFileSync(tool, working);
+}
+
 export const loseController: HalfDeath = (site, victim) =>
   fencing(site, victim, async () => {
-    const others = othersOf(site, victim), tool = `${site.dir}/shared/bin/ipmitool`;
-    const working = Deno.readTextFileSync(tool),
+    const others = othersOf(site, victim),
       confirm = `scoutfs fenced --is-off ${addressOf(victim)}`;
     const verdict = `^critical: .*could not be fenced .*no session.*${confirm}`;
     assert.match(await others[0].sh(`! ${confirm} --yes 2>&1`), /is not taken as off/);
-    Deno.writeTextFileSync(tool, "#!/bin/sh\nsleep 8; echo no session >&2; exit 1\n");
+    const repair = breakControllers(site);
     await victim.cutPower();
     await untilSaid(others, "the failed fencing", verdict);
     const requests = site.fenced().length;
@@ -95,7 +110,7 @@ export const loseController: HalfDeath = (site, victim) =>
     for (const host of others) await host.sh("touch /mnt/vol; sync /mnt/vol");
     // The command of an earlier server may still run, and would switch the booting host off.
     for (const host of others) await host.until("! pgrep -x ipmi");
-    Deno.writeTextFileSync(tool, working);
+    repair();
     await victim.boot();
   });
 

@@ -61,6 +61,10 @@ export class Load {
     const { site } = this;
     await site.each((host) => host.sh("systemctl disable --now load"));
     await this.check();
+    // A file that was open at a crash is in no ledger.
+    await site.hosts[0].sh(
+      "set -o pipefail; find /mnt/vol/load -type f | python3 /site/load.py check",
+    );
     assert.deepEqual(await this.#notWhole(site.hosts[0], this.kept), [], "files are lost");
   }
 

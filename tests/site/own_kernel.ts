@@ -7,7 +7,7 @@
  */
 
 import type { Host, Site } from "./site.ts";
-import { bash, userModeLinux } from "./systems.ts";
+import { bash, unpacked } from "./systems.ts";
 
 /** What takes longer hangs. */
 const HANG_SECONDS = 900;
@@ -52,7 +52,7 @@ const BOOT = `root=$1 site=$2 kernel=$3 disk=$2/own.img
  * Returns the journal of that boot, and throws if the script fails.
  */
 export async function onOwnKernel(site: Site, host: Host, script: string): Promise<string> {
-  const kernel = await userModeLinux();
+  const kernel = await unpacked("user-mode-linux");
   await host.poweroff();
   const args = [host.root, site.dir, kernel, script, TRIAL];
   // The kernel's processes end with their namespace.

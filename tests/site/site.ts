@@ -25,7 +25,7 @@ export const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
 export class Hang extends Error {}
 
 export interface SiteOptions {
-  /** How each host mounts the volume at boot. Three or more hosts make three members. */
+  /** How each host mounts the volume at boot. The first three are members. */
   readonly hosts: readonly Way[];
   /** The package; that of this checkout unless it is given. */
   readonly deb?: string;
@@ -151,9 +151,10 @@ export class Host {
     return this.sh(`grep -ho '"rid":"[0-9a-f]*' /run/scoutfs/mounts/*.json | cut -d'"' -f4`);
   }
 
-  /** `kill -9` of the mount's process. Returns when it is gone. */
-  async killMount(): Promise<void> {
+  /** `kill -9` of the mount's process, right after the script `first`. Returns when it is gone. */
+  async killMount(first = ""): Promise<void> {
     await this.sh(`pid=$(grep -ho '"pid":[0-9]*' /run/scoutfs/mounts/*.json | cut -d: -f2)
+      ${first}
       kill -9 $pid; while [ -e /proc/$pid ]; do sleep 0.1; done`);
   }
 
@@ -242,6 +243,18 @@ export class Site implements AsyncDisposable {
     await this.each((host) => host.mounted());
   }
 
+  /** Stops all processes of a host and unplugs it, as if it were a suspended guest. Returns what wakes it. */
+  async suspend(host: Host): Promise<() => Promise<unknown>> {
+    const set = (signal: string, link: string) =>
+      bash(`init=$(cat ${this.dir}/shared/power/${host.nr}.on)
+        ip -n ${this.network} link set vb-${host.name} ${link}
+        cd /proc; for pid in [0-9]*; do
+          [ ! $pid/ns/pid -ef $init/ns/pid ] || kill -${signal} $pid || true
+        done`);
+    await set("STOP", "nomaster");
+    return () => set("CONT", "master lan");
+  }
+
   /** The requests that the fence command has got, as "hostN RID on", or "… off" for a host that was. */
   fenced(): string[] {
     const path = `${this.dir}/shared/fenced`;
@@ -270,7 +283,7 @@ export class Site implements AsyncDisposable {
   }
 
   get #mkfs(): string {
-    return `mkfs -A -Q ${this.hosts.length < 3 ? 1 : 2}`;
+    return `mkfs -A -Q ${this.hosts.length < 2 ? 1 : 2}`;
   }
 
   async #onDisks(command: string): Promise<void> {

@@ -5,6 +5,8 @@ import { extentKey } from "../../format/items.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { Surgeon } from "../helpers/damage/repair_support.ts";
+import { Load } from "./load.ts";
+import { bash, unpacked } from "./systems.ts";
 import { onOwnKernel } from "./own_kernel.ts";
 import {
   GIVEN_UP,
@@ -16,12 +18,15 @@ import {
   withSite,
 } from "./site.ts";
 import {
+  breakControllers,
   closePort,
   EVICT_SOON,
   followersOf,
   hangHost,
+  leaderOf,
   loseController,
   splitOneWay,
+  suspendHost,
 } from "./half_dead.ts";
 
 const ALL_WAYS: Way[] = ["unit", "fstab", "nofail"];
@@ -466,6 +471,8 @@ stepAlone("the host's life: a late address, reloads, updates, isolate and full d
   await host.sh("sed -i s/10.77/10.78/ /etc/systemd/network/10-lan.network");
   await host.reboot();
   await host.until("test $(journalctl -b -t scoutfs | grep -c 'cannot mount.*cannot bind') -ge 2");
+  // The file servers, which are ordered after the mount, still wait.
+  await host.sh("[ ! -s /etc/fstab ] || systemctl is-active mnt-vol.mount | grep -x activating");
   await host.sh("ip addr add 10.77.0.1/24 dev host0");
   await host.mounted();
   await host.until(
@@ -474,7 +481,7 @@ stepAlone("the host's life: a late address, reloads, updates, isolate and full d
   const rid = await host.rid(),
     units = () =>
       host.sh(
-        "systemctl list-units --no-legend --plain 'scoutfs-order*' 'scoutfs*.timer' | cut -d' ' -f1",
+        "systemctl list-units --no-legend --plain 'scoutfs-order*' 'scoutfs*.timer' scoutfs-{archive,fenced}.service | cut -d' ' -f1",
       );
 
   assert.doesNotMatch(
@@ -485,7 +492,11 @@ stepAlone("the host's life: a late address, reloads, updates, isolate and full d
   const update = "lib=$(realpath /lib/*/libgcc_s.so.1); cp $lib $lib.new; mv $lib.new $lib";
   assert.match(await host.sh(`${update}; needrestart -l -r a 2>&1`), /deferred:[^]*scoutfs@/);
 
+  // The target wants neither of these two services.
+  await host.sh(`echo SCOUTFS_FENCED_RUN=/etc/scoutfs/fence >/etc/scoutfs/scoutfs-fenced.conf
+    systemctl start scoutfs-fenced; systemctl disable scoutfs-archive`);
   const before = await units();
+  assert.match(before, /scoutfs-archive.service\nscoutfs-fenced.service/);
   await host.sh("systemctl isolate multi-user.target");
   assert.equal(await units(), before);
 
@@ -509,3 +520,126 @@ stepAlone("the host's life: a late address, reloads, updates, isolate and full d
   await site.boot();
   await findFiles(host);
 });
+
+stepAlone("the host's life: only a late address holds up the boot", ["fstab"], async (host) => {
+  const failsWith = async (words: string) => {
+    await host.until("systemctl is-failed mnt-vol.mount");
+    await host.until(`journalctl -b -t mount | grep '${words}'`);
+    assert.equal(await host.sh("systemctl list-units --no-legend 'scoutfs@*'"), "");
+  };
+  await host.sh("sed -i s/10.77/10.78/ /etc/systemd/network/10-lan.network");
+  await host.reboot();
+  await host.until("test $(journalctl -b -t scoutfs | grep -c 'cannot mount.*cannot bind') -ge 2");
+  await host.sh("rm /etc/scoutfs/cluster.key");
+  await failsWith("cluster.key");
+  await host.sh("sed -i s/_netdev/nonsense,_netdev/ /etc/fstab");
+  await host.reboot();
+  await failsWith("nonsense");
+});
+
+step("the host's life: clocks are stepped by a day, back and forth", {
+  hosts: ALL_WAYS,
+  // The kernel's clock is this machine's. Times of files come from it directly, and are not stepped.
+  async beforeBoot(site) {
+    await bash(
+      `cp ${await unpacked(
+        "libfaketime",
+      )}/usr/lib/*/faketime/libfaketimeMT.so.1 ${site.dir}/shared/faketime.so`,
+    );
+    await site.each(({ root }) =>
+      bash(`echo +0 >${root}/etc/faketimerc; sed -i '2i export LD_PRELOAD=/site/faketime.so \
+        FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0 FAKETIME_CACHE_DURATION=1 NO_FAKE_STAT=1' ${root}$(chroot ${root} realpath /usr/bin/scoutfs)`)
+    );
+  },
+}, async (site) => {
+  const load = await Load.start(site), [first] = site.hosts, healthy = "scoutfs status";
+  await first.until(healthy);
+  const cluster = () => first.sh(`${healthy} | grep -E 'leader|member'`), before = await cluster();
+  for (const steps of [["+1d", "-1d", "+0"], ["-1d", "+1d", "-1d"]]) {
+    await site.each((host) => host.sh(`echo ${steps[host.nr - 1]} >/etc/faketimerc`));
+    // Longer than a leader may be silent.
+    await pause(15_000);
+    await load.goesOn();
+    await site.each((host) => host.sh(healthy));
+  }
+  assert.equal(await cluster(), before);
+  await first.sh(
+    `systemctl stop load; umount /mnt/vol; grep "$(date -uI -d yesterday).*unmounting" /run/scoutfs/mount.log
+    systemctl restart scoutfs@v`,
+  );
+  await load.finish();
+});
+
+Deno.test("the host's life: a suspended guest goes on, or is fenced", () =>
+  withSite({ hosts: ALL_WAYS }, async (site) => {
+    const load = await Load.start(site);
+    const recovered = async (...crashed: Host[]) => {
+      await site.each((host) => host.until("scoutfs status"));
+      await load.goesOn();
+      await load.check(crashed);
+    };
+    const [follower] = await followersOf(site), wakeSoon = await site.suspend(follower);
+    await pause(12_000).then(wakeSoon);
+    await recovered();
+    assert.deepEqual(site.fenced(), []);
+    await suspendHost(site, follower);
+    await recovered(follower);
+
+    // A leader wakes up after it was replaced, and before it could be fenced.
+    breakControllers(site);
+    const leader = await leaderOf(site),
+      rid = await leader.rid(),
+      wake = await site.suspend(leader);
+    await until("it is to be fenced", () => site.fenced().join().includes(rid));
+    await wake();
+    await leader.until("grep 'this host did not run for longer' /run/scoutfs/mount.log");
+    await recovered(leader);
+    await load.finish();
+  }));
+
+Deno.test("fencing: a leader that stops still switches the fenced host on", () =>
+  withSite({ hosts: ["unit", "unit"] }, async (site) => {
+    const leader = await leaderOf(site), [victim] = await followersOf(site);
+    // The controller answers only some time after the leader has unmounted.
+    await leader.sh(
+      `sed -i 's|^\\*on)|& touch /site/asked; while findmnt /mnt/vol; do sleep 1; done; sleep 25;|' /site/bin/ipmitool`,
+    );
+    await victim.cutPower();
+    await leader.until("test -e /site/asked");
+    await leader.poweroff();
+    assert.ok(victim.isOn);
+    assert.deepEqual(await leader.givenUp(), []);
+  }));
+
+const isOff = ({ nr }: Host) => `scoutfs fenced --is-off 10.77.0.${nr} --yes`;
+
+Deno.test("fencing: the last of two members confirms that the leader is off", () =>
+  withSite({ hosts: ["unit", "unit"] }, async (site) => {
+    const leader = await leaderOf(site), [last] = await followersOf(site);
+    breakControllers(site);
+    await leader.cutPower();
+    await last.until("scoutfs status | grep is-off");
+    await last.sh(`${isOff(leader)}; touch /mnt/vol/f; sync /mnt/vol/f`);
+  }));
+
+Deno.test("fencing: without a leader, both ways of the manual lead on", () =>
+  withSite({ hosts: ["unit", "unit", "unit"] }, async (site) => {
+    const leader = await leaderOf(site), [second, last] = await followersOf(site);
+    await closeFiles(last);
+    await last.sh("sync /mnt/vol");
+    breakControllers(site);
+    await Promise.all([leader.cutPower(), second.cutPower()]);
+    assert.match(await last.sh(`! ${isOff(leader)} 2>&1`), /boot a majority of the members/);
+    await second.boot();
+    await last.until("scoutfs status | grep is-off");
+    await last.sh(isOff(leader));
+    await second.mounted();
+
+    // Now both are lost for good.
+    await second.cutPower();
+    await last.sh(`scoutfs umount -f /mnt/vol; systemctl stop scoutfs@v
+      scoutfs fsck -y --force /dev/sdb /dev/sdc || [ $? = 1 ]
+      scoutfs change-quorum-config -F -Q 0,10.77.0.${last.nr},24700 /dev/sdb
+      systemctl start scoutfs@v; scoutfs status`);
+    await findFiles(last);
+  }));

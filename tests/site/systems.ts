@@ -50,12 +50,12 @@ const system = (): Promise<string> =>
     debootstrap --variant=minbase --include=${PACKAGES} $VERSION_CODENAME $new "$mirror"`,
   );
 
-/** The files of Debian's package. It is not installed, which would start a virtual switch. */
-export const userModeLinux = (): Promise<string> =>
+/** The files of a package of Debian. It is not installed, which could start its services. */
+export const unpacked = (name: string): Promise<string> =>
   made(
-    `${HOME}/user-mode-linux`,
-    "a kernel",
-    "cd $new; apt-get -qq download user-mode-linux; dpkg -x *.deb .; rm *.deb",
+    `${HOME}/${name}`,
+    `a copy of ${name}`,
+    `cd $new; apt-get -qq download ${name}; dpkg -x *.deb .; rm *.deb`,
   );
 
 /** A hash of the program's files, taken once: they may be edited while tests run. */

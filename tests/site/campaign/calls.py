@@ -7,6 +7,8 @@ import random
 import shutil
 import sys
 
+from versions import note
+
 MAX_PATHS, MAX_DEPTH, BLOCK, MIB = 30, 3, 4096, 1 << 20
 # So few that names are used again, for other files and other types.
 NAMES = ["a", "b", "c", "d", "two words", "größe", "-dash", "long" * 40]
@@ -39,6 +41,7 @@ def write(path, offset, length):
     with open(os.open(path, os.O_WRONLY), "wb") as file:
         file.seek(offset)
         file.write(dice.randbytes(length))
+    note()
 
 
 def create(size):
@@ -100,7 +103,9 @@ CHANGES = [
 
 for change in dice.sample(CHANGES, 6):
     change()
+    note()
 os.link(some_file(), free_path())
+note()
 while len(paths()) > MAX_PATHS:
     victim = dice.choice(paths())
     (shutil.rmtree if os.path.isdir(victim) else os.remove)(victim)

@@ -11,7 +11,7 @@ import { bash, HOME } from "../systems.ts";
 import { Dice } from "./dice.ts";
 import { CACHE_MIB, requireHealth } from "./health.ts";
 import { History } from "./history.ts";
-import { closedPort, halfDeath, hostEvent, killAgents } from "./host_faults.ts";
+import { closedPort, crashPrograms, halfDeath, hostEvent, killAgents } from "./host_faults.ts";
 import { install } from "./installation.ts";
 import * as procedures from "./procedures.ts";
 import { type User, USERS } from "./project.ts";
@@ -29,6 +29,7 @@ const HOST_FAULTS: Record<string, Step> = {
   reboot: hostEvent("reboot"),
   cutPower: hostEvent("cut"),
   killMount: hostEvent("kill"),
+  crashPrograms,
   killAgents,
   hangHost: halfDeath(hangHost),
   splitOneWay: halfDeath(splitOneWay),

@@ -8,6 +8,7 @@ import type { Step, World } from "./world.ts";
 export const CACHE_MIB = 128;
 
 const MOUNT = `$(grep -ho '"pid":[0-9]*' /run/scoutfs/mounts/*.json | cut -d: -f2)`;
+const SPOOL = "/var/spool/scoutfs";
 const AGENT = "$(systemctl show -P MainPID scoutfs-archive)";
 const memory = (pid: string) => `awk '/^RssAnon/ { print int($2 / 1024) }' /proc/${pid}/status`;
 const descriptors = (pid: string) => `ls /proc/${pid}/fd | wc -l`;
@@ -22,7 +23,8 @@ const CEILINGS: Record<string, [script: string, most: number]> = {
   "MiB of an agent's memory": [memory(AGENT), 768],
   "descriptors of a mount": [descriptors(MOUNT), 200],
   "descriptors of an agent": [descriptors(AGENT), 300],
-  "MiB in a spool": [size("/var/spool/scoutfs"), 384],
+  // An agent makes its spool only when it first needs it.
+  "MiB in a spool": [`if [ -e ${SPOOL} ]; then ${size(SPOOL)}; else echo 0; fi`, 384],
   "MiB in .archive": [size("/mnt/vol/.archive"), 16],
   "inodes in .archive": [size("/mnt/vol/.archive", "--inodes"), 3000],
 };

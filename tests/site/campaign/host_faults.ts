@@ -4,10 +4,11 @@ import assert from "node:assert/strict";
 import { pause } from "../../../fs/sys/pause.ts";
 import { Load } from "../load.ts";
 import { type Event, someHosts, strikeAndCheck } from "../rounds.ts";
-import { until } from "../site.ts";
+import { type Host, until } from "../site.ts";
 import type { Step, World } from "./world.ts";
 import { closePort, followersOf, type HalfDeath } from "../half_dead.ts";
 import { type Dice } from "./dice.ts";
+import { type Kind, KINDS } from "./project.ts";
 
 /** The users sync what they do, so the site's load is added, which mostly does not. */
 export const hostEvent = (event: Event): Step => async (world, dice) => {
@@ -31,6 +32,23 @@ export const hostEvent = (event: Event): Step => async (world, dice) => {
   }
   await endLoad(world, dice, load);
   for (const host of site.hosts) assert.deepEqual(await host.givenUp(), [], "systemd gave up");
+};
+
+/** Other crashes seldom meet a program at work. This kills the mount under one of each kind. */
+export const crashPrograms: Step = async (world, dice) => {
+  for (const kind of dice.shuffled(Object.keys(KINDS) as Kind[])) {
+    await world.withProject(dice, { kind }, async (project) => {
+      const started = Promise.withResolvers<Host>();
+      // The sync commits half of the program's work, as another user's would.
+      const moment =
+        `until [ $SECONDS -ge 5 ] || pgrep -f '^/bin/bash .* work ${project.path} '; do sleep 0.01; done
+        sleep ${dice.below(100) / 1000}; sync -f /mnt/vol`;
+      await Promise.all([
+        project.work(dice, started.resolve),
+        started.promise.then((host) => world.hosts.strike([host], () => host.killMount(moment))),
+      ]);
+    });
+  }
 };
 
 export const halfDeath = (fault: HalfDeath): Step => async (world, dice) => {

@@ -10,6 +10,8 @@ umask 022
 export HOME=/nonexistent LC_ALL=C.UTF-8
 
 listing() { python3 -IS "$here/listing.py"; }
+# A work calls this where its files have contents that they have neither before nor after it.
+note() { [ -z "${VERSIONS:-}" ] || python3 -IS "$here/versions.py" note; }
 
 rsync_work() {
   case $((seed % 3)) in
@@ -57,6 +59,7 @@ sqlite_show() {
 
 sed_work() {
   for name in {a..h}; do [ -e $name.txt ] || seq 30000 >$name.txt; done
+  note
   sed -i "$((1 + seed % 97))~97s/.*/$seed/" ./*.txt
 }
 
@@ -66,6 +69,7 @@ logrotate_work() {
     seq -f "$seed $line %g" 500
     sleep 0.1
   done >>app.log
+  note
   rules=$(mktemp)
   printf '%s\n' "$PWD/app.log {" 'size 100k' 'rotate 4' "${ways[seed % 2]}" compress delaycompress \
     'compressoptions -n' '}' >"$rules"
@@ -88,12 +92,21 @@ samba_show() {
   listing
 }
 
-calls_work() { python3 -IS "$here/calls.py" "$seed"; }
+calls_work() { python3 -BES "$here/calls.py" "$seed"; }
 
 work() {
   "${kind}_work"
   finish
 }
+
+# For versions.py: `replay` repeats an interrupted work on a copy, and `vet` checks what the crash has left.
+replay() {
+  export VERSIONS=$input.versions
+  note
+  work
+  note
+}
+vet() { VERSIONS=$input.versions python3 -IS "$here/versions.py" check; }
 
 # After a crash, git asks its user to remove its lock files.
 unlock() { [ ! -d .git ] || find .git \( -name '*.lock' -o -name gc.pid \) -delete; }
@@ -117,7 +130,7 @@ request() {
   scoutfs archive cancel "$id" >&2
 }
 
-[ "$verb" != work ] || mkdir -p "$project"
+case $verb in work | replay | vet) mkdir -p "$project" ;; esac
 cd "$project"
 $verb
 echo end

@@ -7,6 +7,7 @@
  * - What is expected follows from the twin, never from what the volume or the archive has said.
  */
 
+import type { Host } from "../site.ts";
 import { bash } from "../systems.ts";
 import type { Dice } from "./dice.ts";
 import { Interrupted } from "./hosts.ts";
@@ -51,24 +52,27 @@ export class Project {
     return `${this.world.shared}/twin/${this.name}`;
   }
 
-  /** Changes it, without reading it first. */
-  async work(dice: Dice): Promise<void> {
+  /** Changes it, without reading it first. `onStart` is told where the program runs. */
+  async work(dice: Dice, onStart?: (host: Host) => void): Promise<void> {
     const { history, shared } = this.world, before = new Set(this.lines), seed = dice.below(1e8);
     const input = `input/${this.name}`, bytes = await this.#makeInput(dice, `${shared}/${input}`);
+    await bash(`install -d -o ${this.#uid} ${shared}/${input}.{before,versions}
+      [ ! -e ${this.twin} ] || cp -aT ${this.twin} ${shared}/${input}.before`);
     await this.#inTwin(`work ${this.twin} ${shared}/${input} ${seed}`);
     this.lines = await this.#inTwin(`show ${this.twin}`);
     try {
-      await this.#inVolume(dice, `work ${this.path} /site/${input} ${seed}`);
+      await this.#inVolume(dice, `work ${this.path} /site/${input} ${seed}`, onStart);
       history.count(`programs: ${this.kind}`);
       history.count("MiB of new files", bytes / MIB);
     } catch (e) {
       if (!(e instanceof Interrupted)) throw e;
       history.count("excused: programs on a host that went down");
+      if (this.kind !== "sqlite") await this.#vet(dice, input, seed);
       if (before.size > 0 && (this.kind === "git" || this.kind === "sqlite")) {
         await this.#resume(dice, [...before], `${this.path} /site/${input} ${seed}`);
       } else await this.#recover(dice, this.lines.filter((line) => before.has(line)));
     }
-    await Deno.remove(`${shared}/${input}`, { recursive: true });
+    await bash(`rm -r ${shared}/${input}{,.before,.versions}`);
   }
 
   /** Reads all of it, or of a restored copy. `request` has it staged by a request first. */
@@ -78,6 +82,14 @@ export class Project {
     const { history } = this.world;
     history.count(verb === "show" ? "projects compared" : "projects requested and compared");
     history.count("MiB compared", parseInt(await bash(`du -sk ${this.twin}`)) / KIB);
+  }
+
+  /** No file of the interrupted work may hold bytes that were never written to it. */
+  async #vet(dice: Dice, input: string, seed: number): Promise<void> {
+    const { history, shared } = this.world;
+    await this.#inTwin(`replay ${shared}/${input}.before ${shared}/${input} ${seed}`);
+    const files = await this.#read(dice, `vet ${this.path} /site/${input}`);
+    history.count("files of interrupted programs that hold no other bytes", files.length);
   }
 
   /** git and SQLite must pass their own checks, and have all of the commit or none. They are then used on. */
@@ -102,7 +114,7 @@ export class Project {
       }
     }
     await this.check(dice);
-    this.world.history.count("git and SQLite checked after a crash");
+    this.world.history.count(`checked after a crash: ${this.kind}`);
   }
 
   /** What the interrupted work would have left alone must be whole. The user then starts afresh. */
@@ -131,9 +143,10 @@ export class Project {
   }
 
   /** As a service, which a shutdown stops in its turn. */
-  #inVolume(dice: Dice, args: string): Promise<string[]> {
+  #inVolume(dice: Dice, args: string, onStart?: (host: Host) => void): Promise<string[]> {
     return this.world.hosts.use(dice, async (host) => {
       this.world.history.note(`${host.name}: ${this.kind} ${args}`);
+      onStart?.(host);
       // systemd would kill the last threads of a program that is already ending, and say so as if it had
       // given up waiting. One that does hang is still told as timed out.
       return linesOf(
