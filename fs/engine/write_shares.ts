@@ -15,6 +15,7 @@ export class WriteShares {
   /** Of all small saves together, or a script that starts a program for each file would be one. */
   #small = 0;
   #halvedAt = 0;
+  #budgetHalvedAt = 0;
 
   /** Whether this write belongs to a small save, of which all together may have `budget`. */
   isSmall({ pid }: Writer, bytes: number, budget: number): boolean {
@@ -35,12 +36,18 @@ export class WriteShares {
     if (isSmall) this.#small += bytes;
   }
 
-  /** Call it now and then. It bounds the memory too. */
+  /** Call it now and then. */
+  renewBudget(now: number): void {
+    const halvings = Math.floor((now - this.#budgetHalvedAt) / HALF_LIFE_MS);
+    if (halvings > 0) this.#budgetHalvedAt = now;
+    this.#small *= 0.5 ** halvings;
+  }
+
+  /** The same for users and threads. It bounds the memory too. */
   age(now: number): void {
     const halvings = Math.floor((now - this.#halvedAt) / HALF_LIFE_MS), left = 0.5 ** halvings;
     if (halvings === 0) return;
     this.#halvedAt = now;
-    this.#small *= left;
     for (const shares of [this.#users, this.#threads]) {
       for (const [id, bytes] of shares) {
         if (bytes * left < FORGOTTEN_BYTES) shares.delete(id);

@@ -54,6 +54,8 @@ interface Turn extends SpaceRequest {
   readonly done: PromiseWithResolvers<void>;
   timer: TimerId;
   listed: Waiter | null;
+  /** It stays a bulk write, even when the budget of small saves is renewed. */
+  isBulk: boolean;
 }
 
 export class WriteThrottle {
@@ -192,6 +194,7 @@ export class WriteThrottle {
       done,
       timer: 0,
       listed: null,
+      isBulk: false,
     };
     this.#noteScarcity(turn);
     if (!this.#passes(turn)) {
@@ -246,8 +249,8 @@ export class WriteThrottle {
     return SMALL_SHARE * (this.#watch.forecast?.slowBelow ?? 0);
   }
 
-  #isSmall({ caller, bytes }: Turn): boolean {
-    return this.#shares.isSmall(caller, bytes, this.#smallRoom);
+  #isSmall({ caller, bytes, isBulk }: Turn): boolean {
+    return !isBulk && this.#shares.isSmall(caller, bytes, this.#smallRoom);
   }
 
   /** The room that a bulk write waits for. */
@@ -384,8 +387,7 @@ export class WriteThrottle {
           });
           [told, toldAt] = [text, now];
         }
-        // Or a bulk copy that has waited for long would pass for a small save.
-        if (now - (oldest?.since ?? now) < MOST_PAUSE_MS) this.#shares.age(now);
+        this.#ageShares(now);
         await watch.read();
         await sleep(clock, TICK_MS);
         if (this.#isStopped) break;
@@ -396,6 +398,17 @@ export class WriteThrottle {
       this.#files.clear();
     }
     await source.report(null);
+  }
+
+  /**
+   * Small saves need their budget most while bulk writers are blocked. Those writers must not pass for
+   * small saves because they have waited, and neither must the script that has used the budget up.
+   */
+  #ageShares(now: number): void {
+    const [oldest] = this.#queue;
+    if (oldest === undefined || now - oldest.since < MOST_PAUSE_MS) this.#shares.age(now);
+    else oldest.isBulk = !this.#isSmall(oldest);
+    this.#shares.renewBudget(now);
   }
 
   /** Ends all waits with `errno`, and returns how many there were. */

@@ -5,7 +5,7 @@ trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 
 # Ends what a failed script left behind: its jobs, and the processes of its mounts.
 trap 'kill -9 $(jobs -p) $(server) 2>/dev/null || true' EXIT
-trap 'exit 124' TERM
+trap 'echo "out of time in: $BASH_COMMAND" >&2; exit 124' TERM
 
 # is ACTUAL EXPECTED
 is() { [ "$1" = "$2" ] || { echo "'$1' is not '$2'" >&2; return 1; }; }
