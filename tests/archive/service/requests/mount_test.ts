@@ -71,18 +71,31 @@ const held = (await archive.requests()).filter(({ state }) => state === "done");
 assert.deepEqual(held.map(({ uid }) => uid), isRoot ? [0, 1234] : [1234]);
 if (isRoot) {
   for (const { id } of held) await archive.cancel(id);
-  Deno.writeTextFileSync(top + "/new", "new");
-  const results = [...await all(archive.copy([top + "/new"])), ...await all(archive.release([top]))];
-  assert.equal(results.filter(({ result }) => result === "done").length, 5);
+  const released = (await all(archive.release([top]))).filter(({ result }) => result !== "already");
+  assert.deepEqual(
+    released.map(({ path, result, reason }) => [path.slice(top.length), result, reason]).sort(),
+    ["/d/a", "/d/b", "/secret"].map((path) => [path, "done", null]),
+  );
 } else await assert.rejects(all(archive.release([top])), { errno: 1 });
+END
+  cat >program/new.ts <<'END'
+import { openArchive } from "./dist/mod.ts";
+const [top, config] = Deno.args;
+await using archive = await openArchive(top, { config });
+Deno.writeTextFileSync(top + "/new", "new");
+for (const act of [archive.copy, archive.release]) {
+  for await (const { result, reason } of act([top + "/new"])) console.log(reason ?? result);
+}
 END
   chmod a+r program/*.ts; printf '%s\n' $MNT/d/a $MNT/d/b >list
   run="program/bin/deno run -A --no-config --no-lock --node-modules-dir=manual"
   has "$(DENO_DIR=$PWD/home as_user $run program/example.ts list)" '2 of 2 files are online'
   DENO_DIR=$PWD/home as_user $run program/calls.ts $MNT $TOML
   $run program/calls.ts $MNT $TOML
+  # An agent could copy the new file before the program does.
+  stop_agent; is "$($run program/new.ts $MNT $TOML | xargs)" 'done done'
   fails 1 'is not' is_online $MNT/new
-  stop_agent; down; scoutfs fsck -n $META $DATA`,
+  down; scoutfs fsck -n $META $DATA`,
 );
 
 adminTest(
