@@ -47,6 +47,7 @@ const GATEWAY_MS = 2000;
 interface Manner {
   readonly pressure: Pressure;
   readonly copying: Job;
+  readonly repairing: Job;
   readonly catalog: Pick<CatalogJobs, "writing" | "indexing">;
   /** Begins to stage the files that are queued for it. */
   readonly stageQueued: () => Promise<void>;
@@ -68,7 +69,7 @@ const table = ({ pressure, catalog, stageQueued, ...manner }: Manner): Job[] => 
   hourly("looking for dropped files", chore(noteDropped)),
   applyingRules(pressure),
   lookingForMissingCopies,
-  repairing,
+  manner.repairing,
   followingPins,
   releasing(pressure),
   manner.copying,
@@ -147,6 +148,7 @@ export async function keep(
         const { settleMs } = agent.policy;
         return await copyPass(agent, { settleMs, retriesAll: false, member, pressure });
       }),
+      repairing,
       catalog: new CatalogJobs(async (agent) => {
         await term.require();
         agent.monitor.since.newestPoint = await newestPointTime(agent);
@@ -187,6 +189,11 @@ export async function keepOnce(agent: Agent, stager: Stager, requests: Job): Pro
   const jobs = table({
     pressure,
     copying: { ...copying(pressure, copy), wakeCount: () => Math.min(catalog.tries, 1) },
+    // The keeper keeps its pause instead, or a target that lies would wake it without end.
+    repairing: {
+      ...repairing,
+      wakeCount: ({ progress }) => progress.extendedPacks + progress.badCopies,
+    },
     catalog: {
       writing: {
         ...catalog.writing,

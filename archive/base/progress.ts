@@ -7,6 +7,7 @@ import type { Backlog } from "../../format/archive_space.ts";
 
 /** A file that is being copied, and what a release would free of it afterwards. */
 export interface CopiedFile {
+  readonly ino: number;
   readonly dataSeq: number;
   readonly freeableBytes: number;
 }
@@ -18,6 +19,8 @@ export class Progress {
   releasedBytes = 0;
   /** Existing packs that have got further targets, to which repairing copies them. */
   extendedPacks = 0;
+  /** Copies that a reader has found bad, and queued for repairing. */
+  badCopies = 0;
   /** Of the packs that are being stored and read back now. */
   storingBytes = 0;
   /** When the earliest and the latest of the present waits for offline data began. */
@@ -25,13 +28,16 @@ export class Progress {
   newestWaiterAt: number | null = null;
   /** The files that blocked writers wait for. Null: any file may bring them room. */
   backlog: Backlog | null = null;
-  /** Grows with each piece of work on such a file. */
+  /** Of those, the files that no copy lets be released. It is kept up only during a backlog. */
+  openForWriting: ReadonlySet<number> = new Set();
+  /** Grows with each piece of work on a file that may bring room. */
   stepsTowardRoom = 0;
 
-  noteWorkOn({ dataSeq, freeableBytes }: CopiedFile): void {
+  noteWorkOn({ ino, dataSeq, freeableBytes }: CopiedFile): void {
     const { backlog } = this;
     const brings = backlog === null ||
-      freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
+      !this.openForWriting.has(ino) &&
+        freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
     if (brings) this.stepsTowardRoom++;
   }
 }

@@ -92,6 +92,7 @@ export class Copies {
     const line = `error: target ${name}: bad copy ${key}: ${e.message}`;
     monitor.log(line, { pack: record.id, target: name });
     await this.records.setCopy(record, id, bad);
+    this.archive.progress.badCopies++;
   }
 
   /**

@@ -113,6 +113,7 @@ export class Copier implements AsyncDisposable {
       else if (written.has(file.info.ino)) this.#postpone(file, "it is still being written");
       else due.push(file);
     }
+    await this.#noteOpenFiles(due);
     const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
     for await (const [group, contents] of groups) {
       for (const file of group) {
@@ -143,8 +144,16 @@ export class Copier implements AsyncDisposable {
    * committed since they were surveyed.
    */
   async addChanging(files: readonly Subject[], copies: Copies): Promise<void> {
+    await this.#noteOpenFiles(files);
     for (const file of files) await this.#attempt(file, () => this.#copyLarge(file, copies, true));
     await this.#endBatch();
+  }
+
+  /** Or a database that is copied again and again would keep blocked writers waiting for ever. */
+  async #noteOpenFiles(due: readonly Subject[]): Promise<void> {
+    const { progress, volume } = this.agent;
+    if (due.length === 0) return;
+    progress.openForWriting = progress.backlog === null ? new Set() : await volume.openForWriting();
   }
 
   async #endBatch(): Promise<void> {
@@ -361,6 +370,7 @@ export class Copier implements AsyncDisposable {
 
   #count(file: Subject, bytes: number): Promise<void> | undefined {
     this.agent.progress.noteWorkOn({
+      ino: file.info.ino,
       dataSeq: file.info.dataSeq,
       freeableBytes: freedByRelease(file),
     });

@@ -1,11 +1,16 @@
 /**
  * The packs that are being filled, one for each set of targets, and what happens when one is closed.
  *
- * Four packs are under way at once: one is filled, one stored, one read back, and one's files are
- * stamped. Only the first two can be in the spool.
- * One processor hashes a piece, so several packs can be filled at once: a large piece ends its pack,
- * which is set aside while the caller goes on with the next.
- * Packs for tape gather in a batch (pack_batch.ts), which is then verified in the place of one pack.
+ * A pack goes through these states, in this order:
+ * 1. *open*: pieces are added to it.
+ * 2. *aside*, if it ends with a large piece. One processor hashes that piece, while the caller goes on
+ *    with the next pack.
+ * 3. *storing*: it is written to its targets, leaves the spool, is read back, and gets its record. Packs for
+ *    tape are *batched* instead (pack_batch.ts), and the batch is read back in the place of one pack.
+ * 4. *stamping*: its files get their stamps.
+ * If none of its targets takes it, that set of targets is *blocked*, and its files wait for the next pass.
+ *
+ * Four packs are under way at once: one is filled, one written, one read back, and one stamped.
  *
  * Invariant: a file is stamped after all of its packs have a verified copy and a record of it. So
  * packs are recorded in order, and none after one for the same targets has failed.
@@ -475,7 +480,11 @@ export class OpenPacks implements AsyncDisposable {
           throw new FsError(failure.errno, `stamping ${outcome.path}: ${failure.message}`);
         }
         progress.stampedFiles++;
-        progress.noteWorkOn({ dataSeq, freeableBytes: lastUse === null ? 0 : size });
+        progress.noteWorkOn({
+          ino: outcome.ino,
+          dataSeq,
+          freeableBytes: lastUse === null ? 0 : size,
+        });
         monitor.done.copied.files++;
         monitor.stampedBytes += storedBytes;
         this.tell(outcome);

@@ -61,7 +61,7 @@ export class Proofs {
     if (shared.length === 0 || info.xattrs.get(READ_BACK) === version) return null;
     const onData = () => {
       agent.signal.throwIfAborted();
-      agent.progress.noteWorkOn({ dataSeq: info.dataSeq, freeableBytes: info.size });
+      agent.progress.noteWorkOn({ ino: info.ino, dataSeq: info.dataSeq, freeableBytes: info.size });
     };
     for (const piece of shared) {
       const record = (await copies.records.get(piece.pack))!;

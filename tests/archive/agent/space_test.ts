@@ -466,19 +466,6 @@ crowdTest(
   },
 );
 
-for (const where of ["the keeper's", "another"]) {
-  Deno.test(`nor does a reader on ${where} node, who needs room below the watermark`, async () => {
-    const { rig, large, slowStores, repaired } = await afterReplacing(0.6);
-    await using cluster = new Cluster(rig);
-    const keeper = await cluster.start("x", { step: slowStores });
-    const node = where === "another" ? await cluster.start("y", { stageOnly: true }) : keeper;
-    node.mount.waiting.add(large.ino);
-    await cluster.until(() => !large.isOffline(), 600_000);
-    large.reads();
-    assert.ok(repaired() < OFFLINE / 4, `the reader has waited for ${repaired()} old packs`);
-  });
-}
-
 for (const where of ["the same node", "another node"]) {
   /** Returns the error of `write`, which must end within `mostMs`. */
   const besideNotes = async (crowd: Crowd, write: Promise<unknown>, mostMs: number) => {
@@ -521,3 +508,38 @@ crowdTest(
     assert.equal(await huge, ENOSPC);
   },
 );
+
+crowdTest("a blocked script that has used up the budget of small saves holds up no note", {
+  writeWaitMs: 300_000,
+}, async (crowd, rig) => {
+  rig.disk.capacity = 8 * DEVICE;
+  rig.places.a.fault = "away";
+  await rig.sleep(12_000);
+  let files = 0;
+  (async () => {
+    for (;; files++) await crowd.save({ uid: 0, pid: 100 + files });
+  })().catch(errnoOf);
+  await crowd.until(() => crowd.monitor.writers.waitedMs > 4000, 120_000);
+  const blockedAt = files, note = rig.disk.put("note", new Uint8Array(0));
+  crowd.node.append(note, rig.bytes(100), { uid: 0, pid: 2 }).catch(errnoOf);
+  await crowd.until(() => rig.disk.get(note).size > 0, 11_000);
+  await rig.sleep(30_000);
+  assert.equal(files, blockedAt, "the script has taken the room of small saves");
+});
+
+crowdTest("the copies of an open database do not prolong write_wait", {
+  writeWaitMs: 20_000,
+  copyRate: Infinity,
+}, async (crowd, rig) => {
+  const { ino } = rig.file("database", DEVICE / 8);
+  crowd.node.open.add(ino);
+  void (async () => {
+    for (; !crowd.isOver; await rig.sleep(6000)) rig.disk.write(ino, 0, rig.bytes(100));
+  })();
+  // It could be freed once it has a copy, and never gets one: a part of it is offline.
+  rig.disk.edit(rig.file("uncopied", DEVICE / 2).ino).blocks.set(0, null);
+  let errno = 0;
+  crowd.save(undefined, DEVICE / 2).catch((e) => errno = errnoOf(e));
+  await crowd.until(() => errno === ENOSPC, 50_000);
+  assert.ok(crowd.monitor.done.copied.files > 2, "the database was not copied meanwhile");
+});

@@ -173,8 +173,6 @@ export class Life {
       if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
     }
     await this.#stormOfReaders();
-    // A run repairs before it stages. A bad copy that its staging finds is queued for the next run.
-    await runOnce(await openArchive(site.env()));
     await requireNothingToDo(site);
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
