@@ -46,11 +46,18 @@ export type Step = (what: string) => void | Promise<void>;
 type Call = <T>(what: string, act: () => T) => Promise<T>;
 
 const compare = (a: Position, b: Position) => a.seq - b.seq || a.ino - b.ino;
+const listed = (seq: number | undefined) => seq === undefined ? [] : [seq];
 
 export function infoOf(node: Node): InodeInfo {
-  const { blocks: _, entries: __, unwritten: _u, behindEnd: _b, ...fields } = node;
-  const counts = { onlineBlocks: onlineBlocks(node), offlineBlocks: offlineBlocks(node) };
-  return { ...fields, ...counts, xattrs: new Map(node.xattrs) };
+  // Spreading the node is much slower.
+  const { ino, mode, rdev, uid, gid, size, target, atime, mtime, ctime, crtime } = node;
+  const { metaSeq, dataSeq, dataVersion, project, retention, links } = node;
+  // deno-fmt-ignore
+  return {
+    ino, mode, rdev, uid, gid, size, target, atime, mtime, ctime, crtime,
+    metaSeq, dataSeq, dataVersion, project, retention, links,
+    onlineBlocks: onlineBlocks(node), offlineBlocks: offlineBlocks(node), xattrs: new Map(node.xattrs),
+  };
 }
 
 function rangesOf(blocks: number[]): Range[] {
@@ -240,14 +247,16 @@ export function modelVolume(
   }
   async function* walk(first: Position, last: number, seqsOf: (node: Node) => number[]) {
     for (;;) {
-      const found = await call(
-        "walk",
-        () =>
-          [...disk.nodes.values()].flatMap((node) =>
-            seqsOf(node).map((seq) => ({ seq, ino: node.ino }))
-          )
-            .filter((p) => compare(p, first) >= 0 && p.seq <= last).sort(compare).slice(0, batch),
-      );
+      const found = await call("walk", () => {
+        const all: Position[] = [];
+        for (const node of disk.nodes.values()) {
+          for (const seq of seqsOf(node)) {
+            const position = { seq, ino: node.ino };
+            if (seq <= last && compare(position, first) >= 0) all.push(position);
+          }
+        }
+        return all.sort(compare).slice(0, batch);
+      });
       if (found.length === 0) return;
       first = { seq: found.at(-1)!.seq, ino: found.at(-1)!.ino + 1 };
       yield found;
@@ -266,17 +275,20 @@ export function modelVolume(
     sync: () => call("sync", () => disk.commit()),
     walk: (index, first, last) =>
       walk(first, last, (node) => {
-        if (index === "committed_meta_seq") return [disk.committed(node.ino)?.metaSeq ?? []].flat();
+        if (index === "committed_meta_seq") return listed(disk.committed(node.ino)?.metaSeq);
         if (index !== "meta_seq" && !isFile(node)) return [];
-        if (index === "committed_data_seq") return [disk.committed(node.ino)?.dataSeq ?? []].flat();
+        if (index === "committed_data_seq") return listed(disk.committed(node.ino)?.dataSeq);
         return [index === "meta_seq" ? node.metaSeq : node.dataSeq].filter((seq) => seq < disk.seq);
       }),
     walkXattrIndex(major, first, last) {
-      const prefix = `scoutfs.hide.indx.archive.${major}.`;
+      const prefix = `scoutfs.hide.indx.archive.${major}.`, digit = prefix.length - 2;
       return walk(first, last, ({ xattrs }) => {
         const minors: number[] = [];
         for (const name of xattrs.keys()) {
-          if (name.startsWith(prefix)) minors.push(+name.slice(prefix.length));
+          // The first test is far cheaper, and this loop is a tenth of a simulated life.
+          if (name[digit] === prefix[digit] && name.startsWith(prefix)) {
+            minors.push(+name.slice(prefix.length));
+          }
         }
         return minors;
       });

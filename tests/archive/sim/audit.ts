@@ -94,12 +94,27 @@ const namesIn = once(({ xattrs }: InodeRecord) =>
   newestStamp(new Map(xattrs))?.pieces.map(nameOf) ?? []
 );
 
-function pointsOn(place: ModelPlace): Point[] {
-  const heads = [...place.objects].flatMap(([key, bytes]) =>
+function headsAmong(objects: Iterable<[string, Uint8Array]>) {
+  const heads = [...objects].flatMap(([key, bytes]) =>
     /^catalog\/(points\/\d+$|bases|moved)/.test(key) && headIn(bytes) || []
   ).sort(comparePoints);
   const base = heads.findLast(({ merged }) => merged);
   const live = heads.filter((head) => !base || head === base || comparePoints(head, base) > 0);
+  return { heads, base, live };
+}
+
+/** The names of the pieces that the kept points have of the inode, as far as those can be read. */
+export function piecesInPoints(places: readonly ModelPlace[], ino: number): Set<string> {
+  const { live } = headsAmong(places.flatMap(({ objects }) => [...objects]));
+  const segments = live.flatMap(({ records }) => records).flatMap(({ key, sha256 }) =>
+    places.flatMap(({ objects }) => objects.get(key) ?? []).filter((one) => sumOf(one) === sha256)
+  );
+  const records = segments.flatMap((bytes) => recordsIn(bytes)).filter((one) => one.ino === ino);
+  return new Set(records.flatMap((record) => namesIn(record)));
+}
+
+function pointsOn(place: ModelPlace): Point[] {
+  const { heads, base, live } = headsAmong(place.objects);
   const ids = new Set(heads.map(({ id }) => id));
   for (const { id, previous } of live) {
     const isMerged = previous && previous.nr > 0 && previous.nr <= (base?.merged?.upTo ?? 0);

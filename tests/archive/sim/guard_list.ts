@@ -36,6 +36,12 @@ export const GUARDS: Record<string, Guard> = {
     life: "crowded",
     harm: /does not end/,
   },
+  "other-versions-are-tried": {
+    file: "archive/transfer/read/fetch.ts",
+    right: "...ofAnyVersion ?",
+    wrong: "...false ?",
+    harm: /not repaired from its other versions/,
+  },
   "duplicates-are-read": {
     file: GATE,
     right: "path = await leadBackTo",

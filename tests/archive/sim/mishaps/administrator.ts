@@ -241,6 +241,11 @@ export class Administrator {
       const canStage = holdings.canStage(node, version);
       assert.ok(!isRotten || !canStage, `${path} has a good copy, and was not repaired`);
       if (!isRotten && (canStage || offlineBlocks(node) === 0)) continue;
+      const isScattered = holdings.isScattered(node, version);
+      assert.ok(
+        !isScattered || !world.canGather(holdings, node),
+        `${path} was not repaired from its other versions`,
+      );
       disk.remove(disk.at(path));
       // After a snapshot, a restore may have made a renamed file once more under its other name.
       const twins = world.files().map(([, other]) => other).filter((n) =>
@@ -248,7 +253,7 @@ export class Administrator {
       );
       if (twins.some((twin) => holdings.canStage(twin, version))) continue;
       this.claims.deleted(version);
-      if (holdings.isScattered(node, version)) world.count("excused: scattered", path);
+      if (isScattered) world.count("excused: scattered", path);
       else if (holdings.has(version)) await this.#restoreByName(path, version);
       else world.count("files that a mishap has destroyed", path);
     }

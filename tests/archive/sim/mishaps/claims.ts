@@ -5,6 +5,7 @@
 
 import assert from "node:assert/strict";
 import { currentStamp } from "../../../../archive/stored/state/stamp.ts";
+import type { Holdings } from "./holdings.ts";
 import { filesOf, type Version } from "./versions.ts";
 import type { World } from "./world.ts";
 
@@ -22,6 +23,8 @@ interface Owed {
 export class Claims {
   /** Versions on the volume that had a good copy at the last look. */
   #safe = new Set<Version>();
+  /** The same of scattered versions, with what the targets had then. They last as their points do. */
+  readonly #scattered = new Map<Version, Holdings>();
   #owed: Owed[] = [];
   /** Files that users have deleted. A snapshot that has them is owed nothing until it has taken over. */
   readonly #deleted = new Set<symbol>();
@@ -71,6 +74,7 @@ export class Claims {
 
   /** Nothing was lost since the last look. */
   check(): void {
+    this.#checkScattered();
     const { world } = this, safe = this.#safeNow(), holdings = world.holdings();
     const present = new Map(world.files().map(([path, node]) => [world.versions.of(node), path]));
     for (const [path, node] of world.files()) {
@@ -89,6 +93,17 @@ export class Claims {
     this.#settle((owed) => isPresent(owed.version) || (owed.unnoticedAt ?? Infinity) < expired);
     for (const { version, path } of this.#owed) {
       assert.ok(holdings.has(version), `${path} was reclaimed before it was restored`);
+    }
+  }
+
+  /** Only the expiry of the versions that had its chunks may cost a scattered version its last copy. */
+  #checkScattered(): void {
+    const { world } = this;
+    for (const [path, node] of this.#scattered.size > 0 ? world.files() : []) {
+      const version = world.versions.of(node), before = this.#scattered.get(version);
+      if (before === undefined || world.holdings().has(version)) continue;
+      assert.ok(!world.canGather(before, node), `${path} has lost its last copy`);
+      world.count("excused: scattered", path);
     }
   }
 
@@ -139,12 +154,13 @@ export class Claims {
     const { world } = this, [real, seeming] = [world.holdings(), world.seemingHoldings()];
     const safe = new Set<Version>(),
       cheap = world.unseen.rot.size > 0 ? world.cheapHoldings() : real;
+    this.#scattered.clear();
     for (const [, node] of world.files()) {
       const version = world.versions.of(node);
       if (real.has(version) && !real.canStage(node, version) && cheap.canStage(node, version)) {
         world.count("excused: rot on tape");
       } else if (real.isScattered(node, version)) {
-        world.count("excused: scattered");
+        this.#scattered.set(version, real);
       } else if (real.has(version)) safe.add(version);
       else if (world.versions.isWholeOnline(node)) {
         // Without a stamp it cannot be released, whatever the targets seem to have.

@@ -15,6 +15,10 @@ interface Held {
   readonly pack: string;
   readonly path: string;
   readonly data: Uint8Array;
+  /** Of its piece, as `piecesInPoints` gives it. */
+  readonly name: string;
+  /** Reading it takes no cartridge and no thaw. */
+  readonly isAtHand: boolean;
 }
 
 const isPartOf = ({ bytes }: Version, offset: number, { data }: Held): boolean =>
@@ -30,6 +34,7 @@ export class Holdings {
   /** `asIf`: for some packs, the bytes to take in place of those that they have. */
   constructor(places: readonly ModelPlace[], asIf = new Map<Uint8Array, Uint8Array>()) {
     for (const place of places) {
+      const isAtHand = !place.isCold && !place.isTape;
       for (const key of place.packs()) {
         const pack = place.objects.get(key)!;
         for (const stored of piecesIn(asIf.get(pack) ?? pack, packOfKey(key)!)) {
@@ -38,7 +43,14 @@ export class Holdings {
           // A later version can share any of a piece's chunks.
           for (let at = 0; at < length; at += step) {
             const data = dataOf(stored).subarray(at, at + step);
-            const held = { stem: stemOf(pack), pack, path: stored.path, data };
+            const held = {
+              stem: stemOf(pack),
+              pack,
+              path: stored.path,
+              data,
+              name: stored.name,
+              isAtHand,
+            };
             this.#pieces.set(offset + at, [...this.#pieces.get(offset + at) ?? [], held]);
           }
         }
@@ -48,7 +60,7 @@ export class Holdings {
 
   /** Whether all of the version lies in packs, whichever they are. */
   has(version: Version): boolean {
-    return this.#has(version, null, 0, version.bytes.length);
+    return this.#has(version, () => true, 0, version.bytes.length);
   }
 
   /** Those under which its beginning was copied. */
@@ -71,17 +83,27 @@ export class Holdings {
       stamp.pieces.every((piece) => this.hasPiece(version, piece));
   }
 
-  /** Whether the version exists only as chunks of other versions, for which nothing looks. */
+  /** Whether some of the version exists only as chunks of other versions. */
   isScattered(node: Node, version: Version): boolean {
-    const stamp = stampForStaging(node);
-    const isWhole = (piece: Piece) =>
-      this.hasPiece(version, piece) || this.#contents.has(contentsOf(piece));
-    return stamp !== null && !stamp.pieces.every(isWhole) && this.has(version);
+    return this.#brokenPieces(node, version).length > 0 && this.has(version);
+  }
+
+  /** Whether those chunks lie at hand in the pieces `kept`, where the manual says that they are found. */
+  canGather(node: Node, version: Version, kept: ReadonlySet<string>): boolean {
+    const counts = ({ name, isAtHand }: Held) => isAtHand && kept.has(name);
+    return this.#brokenPieces(node, version)
+      .every(({ offset, length }) => this.#has(version, counts, offset, offset + length));
+  }
+
+  #brokenPieces(node: Node, version: Version): Piece[] {
+    return stampForStaging(node)?.pieces.filter((piece) =>
+      !this.hasPiece(version, piece) && !this.#contents.has(contentsOf(piece))
+    ) ?? [];
   }
 
   /** Whether a piece of a stamp leads to its part of the version. */
   hasPiece(version: Version, { offset, length, pack }: Piece): boolean {
-    return this.#has(version, stemOf(pack), offset, offset + length);
+    return this.#has(version, ({ stem }) => stem === stemOf(pack), offset, offset + length);
   }
 
   /** Whether another pack, or another edition, has the beginning of the piece too. */
@@ -90,11 +112,11 @@ export class Holdings {
   }
 
   /** Each offset is looked at once: many packs can have the same chunk. */
-  #has(version: Version, stem: string | null, from: number, to: number): boolean {
+  #has(version: Version, counts: (held: Held) => boolean, from: number, to: number): boolean {
     const reached = new Set([from]);
     for (const offset of reached) {
       for (const held of offset < to ? this.#at(version, offset) : []) {
-        if ((stem ?? held.stem) === held.stem) reached.add(offset + held.data.length);
+        if (counts(held)) reached.add(offset + held.data.length);
       }
     }
     return reached.has(to);

@@ -4,7 +4,7 @@ import { isFile } from "../../../../archive/stored/state/inodes.ts";
 import { type ModelDisk, type Node, offlineBlocks } from "../../model/disk.ts";
 import { rule, Site } from "../../model/site.ts";
 import type { ModelPlace } from "../../model/target.ts";
-import { headIn } from "../audit.ts";
+import { headIn, piecesInPoints } from "../audit.ts";
 import { Holdings } from "./holdings.ts";
 import { checkRelease } from "./releases.ts";
 import { Source } from "./source.ts";
@@ -93,6 +93,15 @@ export class World {
     return new Holdings(
       this.#places(),
       new Map(this.unseen.rot.entries().filter(([pack]) => onTape.has(pack))),
+    );
+  }
+
+  /** Whether the restore points of now lead to all chunks of a scattered file that `holdings` has. */
+  canGather(holdings: Holdings, node: Node): boolean {
+    return holdings.canGather(
+      node,
+      this.versions.of(node),
+      piecesInPoints(this.#places(), node.ino),
     );
   }
 
