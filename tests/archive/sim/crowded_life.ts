@@ -75,7 +75,7 @@ export class CrowdedLife extends Rig {
   #unfreeableAt = -Infinity;
   readonly #openFiles: OpenFiles;
 
-  constructor(seed: number, private readonly tally = newCrowdedTally()) {
+  constructor(private readonly seed: number, private readonly tally = newCrowdedTally()) {
     super(["a"], seed);
     this.#openFiles = new OpenFiles({
       site: this,
@@ -113,10 +113,11 @@ export class CrowdedLife extends Rig {
       await this.#startAgent(this.#nodes.at(-1)!);
     }
     await this.sleep(2000);
-    const writers = [0, 1, 1].map((nr, pid) => this.#write(this.#nodes[nr], pid));
-    writers.push(...this.#openFiles.start());
-    const all = [...writers, this.#trickle(), this.#read(), this.#disturb(), this.#watch()];
+    const all = [this.#trickle(), this.#watch()];
     try {
+      if (this.seed % 4 === 1) await Promise.race([...all, this.#writeTooMuch()]);
+      all.push(...[0, 1, 1].map((nr, pid) => this.#write(this.#nodes[nr], pid)));
+      all.push(...this.#openFiles.start(), this.#read(), this.#disturb());
       await Promise.all(all);
     } finally {
       this.#written = Infinity;
@@ -180,13 +181,41 @@ export class CrowdedLife extends Rig {
     }
   }
 
+  /**
+   * A file that can never fit, alone with the notes: an outage or another bulk writer could end its wait.
+   * The device is larger meanwhile, since the usual one has a budget for only three notes.
+   */
+  async #writeTooMuch(): Promise<void> {
+    const [{ writing }] = this.#nodes, path = `d/${this.#count++}`, data = this.bytes(4 * WRITE);
+    await this.#resize(8 * DEVICE);
+    const ino = this.disk.put(path, new Uint8Array(0));
+    writing.open.add(ino);
+    let errno = 0;
+    while (errno === 0) {
+      this.#waits.set(ino, this.now);
+      errno = await writing.append(ino, data).then(() => 0, errnoOf);
+    }
+    this.#waits.delete(ino);
+    assert.equal(errno, ENOSPC);
+    this.#explain(path);
+    writing.open.delete(ino);
+    this.#remove(ino, path);
+    await this.#resize(DEVICE);
+  }
+
+  async #resize(bytes: number): Promise<void> {
+    this.disk.capacity = bytes;
+    await this.sleep(NEWS_MS);
+  }
+
   /** Each note is saved by a program of its own. It goes on after the end, for as long as others wait. */
   async #trickle(): Promise<void> {
     const node = this.#pick(this.#nodes);
     for (let pid = 100; !this.#isOver || this.#waits.size > 0; pid++) {
       await this.sleep(100 + this.random.below(400));
       if (this.#written === Infinity) return;
-      if (!this.#waits.values().some((since) => this.now - since > 1000)) continue;
+      const leastMs = this.disk.capacity > DEVICE ? -1 : 1000;
+      if (!this.#waits.values().some((since) => this.now - since > leastMs)) continue;
       const path = `d/${this.#count++}`,
         ino = this.disk.put(path, new Uint8Array(0)),
         { writing } = node;
@@ -258,7 +287,8 @@ export class CrowdedLife extends Rig {
       for (const [ino, { path, at }] of this.#removed) {
         if (this.now - at > NOTICED_MS) this.#remove(ino, path);
       }
-      if (this.#heldBytes() >= DEVICE - RESERVE) this.#unfreeableAt = this.now;
+      const full = this.disk.capacity / DEVICE * (DEVICE - RESERVE);
+      if (this.disk.usedBytes >= full && this.#heldBytes() >= full) this.#unfreeableAt = this.now;
     }
     assert.equal(this.#failure, null, this.#failure!);
   }
