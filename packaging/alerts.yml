@@ -34,6 +34,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.mountpoint }}: the node at {{ $labels.node }} has kept others waiting for {{ $value }} s: {{ $labels.others }}"
+      - alert: ScoutfsCommitStuck
+        expr: scoutfs_node_commit_seconds >= 60
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the node at {{ $labels.node }} has not finished a commit for {{ $value }} s"
       - alert: ScoutfsNodeSilent
         expr: scoutfs_node_silent_seconds >= 60
         labels: { severity: warning }

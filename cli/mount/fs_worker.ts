@@ -81,7 +81,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     gate,
     log,
     counters,
-    onHealth: healthAnswers(context, () => link.serverTerm),
+    onHealth: healthAnswers(context, () => link.serverTerm, () => fs.trans.commitUnderWay),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
     onRefused: (slot) => {
       if (init.options.quorumSlotNr < 0) return;
@@ -89,7 +89,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
       post(init.quorumBox, message);
     },
   });
-  const fs = new MountedFs({
+  const fs: MountedFs = new MountedFs({
     meta,
     data,
     metaQueue,

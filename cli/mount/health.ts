@@ -11,7 +11,11 @@ import type { ToServer } from "./messages.ts";
 import { withNetwork } from "./network.ts";
 import type { WorkerContext } from "./worker.ts";
 
-export function healthAnswers({ init, reactor, tell }: WorkerContext, serverTerm: () => number) {
+export function healthAnswers(
+  { init, reactor, tell }: WorkerContext,
+  serverTerm: () => number,
+  commitUnderWay: () => number,
+) {
   const slot = init.options.quorumSlotNr, responder = new HealthResponder(reactor, slot);
   let followed = 0;
   return (summary: HealthSummary, server: Ipv4Addr): Uint8Array => {
@@ -19,7 +23,7 @@ export function healthAnswers({ init, reactor, tell }: WorkerContext, serverTerm
     if (slot >= 0 && term !== followed) post(init.serverBox, standBy);
     followed = term;
     tell({ is: "watched", server, term, summary });
-    return responder.answer(summary);
+    return responder.answer(summary, commitUnderWay());
   };
 }
 

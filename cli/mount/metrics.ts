@@ -108,9 +108,14 @@ function concernGauges(concerns: readonly Concern[], registers: Registry[]): voi
   const blocking = gauge("node_blocking_seconds", "How long a node has kept the others waiting");
   const silent = gauge("node_silent_seconds", "How long a node's filesystem has not answered");
   const unreachable = gauge("member_unreachable", "Nodes that cannot connect to this member");
+  const committing = gauge(
+    "node_commit_seconds",
+    "How long an overdue commit of a node has lasted",
+  );
   for (const { kind, addr, seconds, others, otherCount } of concerns) {
     const labels = { node: ipv4Text(addr), others: others.map(ipv4Text).join(" ") };
     if (kind === "unreachable") unreachable.set(labels, otherCount);
+    else if (kind === "cannot commit") committing.set(labels, seconds);
     else (kind === "silent" || kind === "stalled" ? silent : blocking).set(labels, seconds);
   }
 }

@@ -11,14 +11,24 @@ import { EIO } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { printLine } from "../terminal/output.ts";
+import { pause } from "../../fs/sys/pause.ts";
 import { selfArgs } from "../../fs/sys/self.ts";
 import { damageOf, type Found, gather } from "./gather.ts";
-import { type BlindStatus, blindStatus, type Facts, type Status, statusOf } from "./verdict.ts";
+import {
+  awaitsProbes,
+  type BlindStatus,
+  blindStatus,
+  type Facts,
+  type Status,
+  statusOf,
+} from "./verdict.ts";
 
 /** Holds the mount, as JSON, in the child's environment. */
 const MOUNT_VARIABLE = "SCOUTFS_STATUS_OF";
 /** Well above the two seconds for which the child asks the leader, between two reads. */
 const SILENT_SECS = 5;
+/** A new node's probes have their result within four rounds of the leader. */
+const PROBES_SECS = 12;
 
 type Answer = { status: Status } | { errno: number; message: string };
 
@@ -70,6 +80,10 @@ export async function answerParent(): Promise<void> {
   let facts: Facts | null = null;
   try {
     facts = await gather(mount, showProgress);
+    for (let secs = 0; secs < PROBES_SECS && awaitsProbes(facts); secs++) {
+      await pause(1000);
+      facts = await gather(mount, showProgress);
+    }
     const silence = `the data device has not answered this host for ${SILENT_SECS} seconds`;
     tell({ status: statusOf({ ...facts, whyNoDamage: silence }) });
     tell({ status: statusOf({ ...facts, damage: damageOf(mount) }) });

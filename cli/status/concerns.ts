@@ -3,7 +3,7 @@
 import { ipv4Text } from "../../format/block.ts";
 import type { Concern } from "../../net/health/summary.ts";
 
-/** As in the alert ScoutfsNodeBlocks. */
+/** As in the alerts ScoutfsNodeBlocks and ScoutfsCommitStuck. */
 const CRITICAL_SECS = 60;
 
 export interface ShownConcern extends Pick<Concern, "kind" | "rid" | "seconds"> {
@@ -36,6 +36,8 @@ export function concernText({ kind, address, seconds, others, other_count }: Sho
       return `${node} has shown no life for ${seconds} s`;
     case "stalled":
       return `${node} runs, but its filesystem has not answered for ${seconds} s: check its devices`;
+    case "cannot commit":
+      return `${node} has not finished a commit for ${seconds} s: check its log and devices, and the leader's`;
     case "unreachable":
       return `${who} cannot connect to the member at ${address}, and would be fenced if it led: open its TCP port`;
   }

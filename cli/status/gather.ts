@@ -13,7 +13,8 @@ import { isRunning, readFile } from "../../fs/sys/host_record.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { sourceFor } from "../../fs/sys/sockets.ts";
 import { type Census, takeCensus } from "../../net/census.ts";
-import { type ClusterKey, fingerprintOf } from "../../net/keys/keyring.ts";
+import { canConnect } from "../../net/health/responder.ts";
+import { type ClusterKey, fingerprintOf, NO_KEYS } from "../../net/keys/keyring.ts";
 import type { Leader } from "../../net/quorum/leader.ts";
 import { askLeader, type Report } from "../../net/quorum/report.ts";
 import { controlDir } from "../mount/control_tree.ts";
@@ -88,6 +89,9 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
   const report = leader === null ? null : (await reportsOf(mount, [leader], keys))[0];
   onRead();
   const unheard = await unheardMembers(mount, mounts, report, keys);
+  onRead();
+  // A server that reports its health is ours, and fences nobody for a probe (cluster H1).
+  const isLeaderClosed = report?.health !== undefined && !await acceptsTcp(leader!.addr);
   // Again, since an answer that does not come takes its time.
   const census = censusOf(mount, onRead);
   const dir = mount.controlDir ?? controlDir(runtimeDir(), mount.name);
@@ -97,6 +101,7 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
     report: census.leader?.term === leader?.term ? report ?? publishedReport(dir) : null,
     leaderSilentSecs: census.leader === null ? null : silenceOf(dir, census.leader.slot),
     unheard,
+    isLeaderClosed: isLeaderClosed && census.leader?.term === leader?.term,
     failedFenceChecks: failedFenceChecks(mount.fsid),
     hostProblems: mount.controlDir === undefined ? localDiskProblems() : [],
     keys: keys.map(fingerprintOf),
@@ -150,6 +155,10 @@ export function reportsOf(
       }
     })));
 }
+
+/** A firewall that is reloaded keeps the connections that exist, so those show nothing. */
+const acceptsTcp = (to: Ipv4Addr): Promise<boolean> =>
+  withNetwork(NO_KEYS, (_, plain) => canConnect(plain, to));
 
 /** Members that do not lead send each other nothing until an election depends on it. */
 async function unheardMembers(

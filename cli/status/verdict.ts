@@ -53,6 +53,8 @@ export interface Facts {
   readonly whyNoDamage?: string;
   /** Members that answer the leader, but not the datagrams of this one. */
   readonly unheard?: readonly Ipv4Addr[];
+  /** The leader answers by UDP, but this host could not make a new connection to it. */
+  readonly isLeaderClosed?: boolean;
   readonly failedFenceChecks?: readonly FailedCheck[];
   /** Warnings about this host's own disks. */
   readonly hostProblems?: readonly string[];
@@ -119,7 +121,18 @@ export function blindStatus({ mountpoint, fsid, rid }: LocalMount, problem: stri
 
 type Findings = Omit<Status, "health" | "problems">;
 
+/** Nothing is known to be wrong, but the first probes after a mount or an election are still to come. */
+export const awaitsProbes = (facts: Facts): boolean =>
+  (facts.report?.health?.untried ?? 0) > 0 && knownStatus(facts).health === "ok";
+
 export function statusOf(facts: Facts): Status {
+  const status = knownStatus(facts);
+  if (!awaitsProbes(facts)) return status;
+  const problem = "not every node has shown yet that it can connect to the members";
+  return { ...status, health: "warning", problems: [problem] };
+}
+
+function knownStatus(facts: Facts): Status {
   const findings = findingsOf(facts);
   const unusable = criticalProblems(facts, findings), refusals = keyProblems(facts, findings);
   const damage = findings.damage === null ? [] : damageProblems(findings.damage);
@@ -303,6 +316,11 @@ function risksOf(facts: Facts): string[] {
         formatAddr(addr)
       } does not answer this host by UDP: it hangs, or its port is closed`
     ),
+    ...facts.isLeaderClosed
+      ? [
+        "this host cannot connect to the leader anew, and would be fenced if it had to: open the leader's TCP port",
+      ]
+      : [],
     ...failedFenceChecks.map(({ address, why }) =>
       `fencing ${address} would fail (${
         printable(why)

@@ -193,6 +193,12 @@ export class Trans implements Transactions {
   get commits(): number {
     return this.#commits;
   }
+  /** The number of the commit that is under way, from 1; 0: there is none. Reopening is its last step. */
+  get commitUnderWay(): number {
+    if (this.#cycle === null) return 0;
+    if (this.#state !== "reopening") return this.#commits + 1;
+    return this.#nextAsked ? this.#commits : 0;
+  }
   get state(): State {
     return this.#state;
   }

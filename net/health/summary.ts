@@ -12,12 +12,13 @@ export const ROUND_MS = 2_500;
 export const MAX_CONCERNS = 10, MAX_OTHERS = 4;
 
 /**
- * The gravest first.
+ * In the order in which they are shown.
  * - `holds lock`: the mount has not given a lock back, for which the `others` wait.
  * - `owes answer`: it has not said which files it has open or locked.
  * - `silent`: it shows no life at all.
  * - `stalled`: its process runs, but the thread of its filesystem does not answer.
  * - `unreachable`: the `others` cannot connect to this member's port.
+ * - `cannot commit`: it answers, but its commit does not end, as when a device takes no writes.
  */
 export const CONCERN_KINDS = [
   "holds lock",
@@ -25,6 +26,7 @@ export const CONCERN_KINDS = [
   "silent",
   "stalled",
   "unreachable",
+  "cannot commit",
 ] as const;
 
 export interface Concern {
@@ -44,6 +46,8 @@ export interface HealthSummary {
   readonly unwatched: number;
   /** Mounts in the record of failed fencing. */
   readonly unfenced: number;
+  /** Mounts that have yet to say whether they reach each of the `standbys`. */
+  readonly untried: number;
   /** The members that may lead next, and that take probes. */
   readonly standbys: readonly { slot: number; addr: number; port: number }[];
   readonly concerns: readonly Concern[];
@@ -65,10 +69,13 @@ export function wordReader(bytes: Uint8Array): () => number {
   };
 }
 
-export const encodeSummary = ({ unwatched, unfenced, standbys, concerns }: HealthSummary) =>
+export const encodeSummary = (
+  { unwatched, unfenced, untried, standbys, concerns }: HealthSummary,
+) =>
   encodeWords([
     unwatched,
     unfenced,
+    untried,
     standbys.length,
     ...standbys.flatMap(({ slot, addr, port }) => [slot, addr, port]),
     concerns.length,
@@ -107,6 +114,7 @@ export function decodeSummary(bytes: Uint8Array): HealthSummary {
   return {
     unwatched: next(),
     unfenced: next(),
+    untried: next(),
     standbys: list(() => ({ slot: next(), addr: next(), port: next() })),
     concerns: list(concern),
   };

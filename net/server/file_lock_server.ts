@@ -74,6 +74,12 @@ export class FileLockServer {
     return this.#files.size;
   }
 
+  /** Who waits for a file lock that `holder` has refused them. */
+  waitersFor(holder: FileLockPeer): Set<FileLockPeer> {
+    const asked = this.#files.values().flatMap(({ queue }) => queue);
+    return new Set(asked.filter(({ blockers }) => blockers.has(holder)).map(({ from }) => from));
+  }
+
   /** First contact; idempotent. */
   addClient(client: FileLockPeer, takesPart: boolean): void {
     (takesPart ? this.#members : this.#outsiders).add(client);

@@ -1,7 +1,7 @@
 /**
- * A server's watch over its clients (cluster §32.10): who does not answer, who keeps others waiting,
- * and which member could not be reached if it led. It asks for the eviction of a client that others
- * wait for and that shows no life at all.
+ * A server's watch over its clients (cluster §32.10): who does not answer or commit, who keeps others
+ * waiting, and which member could not be reached if it led. It asks for the eviction of a client that
+ * others wait for and that shows no life at all.
  *
  * Invariants:
  * - Time is counted in rounds that this server has run, so its own pauses count against nobody.
@@ -23,6 +23,7 @@ import {
 } from "../health/summary.ts";
 import type { Slots } from "../quorum/blocks.ts";
 import type { ServerClient } from "./connected_client.ts";
+import type { FileLockPeer } from "./file_lock_server.ts";
 import type { LockHolder } from "./lock_server.ts";
 import { decodeRecords, isQuestion } from "../../format/file_lock_wire.ts";
 
@@ -37,10 +38,21 @@ export interface WatchEnv {
   readonly slots: Slots;
   /** Who waits for the lock that this invalidation is about. */
   readonly waitersOf: (invalidation: Uint8Array) => LockHolder[];
+  readonly fileLockWaitersFor: (holder: FileLockPeer) => Iterable<FileLockPeer>;
   readonly unfenced: () => number;
   /** Mount option `evict_timeout_ms`; 0: never. */
   readonly evictMs: () => number;
   readonly evict: (client: ServerClient, silentMs: number) => void;
+}
+
+interface Answer {
+  /** Negative for a mere client. */
+  readonly slot: number;
+  /** These two have a bit for each slot. */
+  readonly unreachable: number;
+  readonly tried: number;
+  /** The number of the commit that is under way; 0: there is none. */
+  readonly commit: number;
 }
 
 /** Times are those of `HealthWatch.#now`. */
@@ -50,14 +62,16 @@ interface Watched {
   isAsked: boolean;
   answeredAt: number;
   aliveAt: number;
-  /** Its last answer. `slot` is negative for a mere client, and `unreachable` has a bit for each slot. */
-  answer: { readonly slot: number; readonly unreachable: number } | null;
+  /** Its last answer. */
+  answer: Answer | null;
+  /** Since when its answers have named the same commit. */
+  commitSince: number;
   /** Since when each request to it has been open, by message id. */
   openSince: Map<number, number>;
 }
 
 export class HealthWatch {
-  readonly #all = new Map<LockHolder, Watched>();
+  readonly #all = new Map<LockHolder | FileLockPeer, Watched>();
   #now = 0;
 
   constructor(private readonly env: WatchEnv) {}
@@ -71,6 +85,7 @@ export class HealthWatch {
       answeredAt: this.#now,
       aliveAt: this.#now,
       answer: null,
+      commitSince: this.#now,
       openSince: new Map(),
     };
     this.#all.set(client, watched);
@@ -110,14 +125,19 @@ export class HealthWatch {
     const concerns = [
       ...present.map((w) => this.#waitFor(w)),
       ...connected.map((w) => this.#silenceOf(w)),
+      ...answering.map((w) => this.#stuckCommitOf(w)),
       ...standbys.entries().map(([slot, w]) => {
         const cutOff = answering.filter(({ answer }) => (answer!.unreachable & 1 << slot) !== 0);
         return cutOff.length === 0 ? null : this.#concern("unreachable", w, this.#now, cutOff);
       }),
     ].filter((concern) => concern !== null);
+    const hasTriedAll = ({ answer }: Watched) =>
+      answer !== null &&
+      standbys.keys().every((slot) => slot === answer.slot || (answer.tried & 1 << slot) !== 0);
     return {
       unwatched: present.filter((w) => !w.knowsHealth).length,
       unfenced: this.env.unfenced(),
+      untried: connected.filter((w) => w.knowsHealth && !hasTriedAll(w)).length,
       standbys: [...standbys].map(([slot, w]) => ({ slot, ...this.#portOf(w)! })),
       // The oldest concerns are kept, since the younger ones often follow from them.
       concerns: concerns.sort((a, b) => b.seconds - a.seconds).slice(0, MAX_CONCERNS)
@@ -132,7 +152,9 @@ export class HealthWatch {
       watched.isAsked = false;
       watched.answeredAt = watched.aliveAt = this.#now;
       const next = wordReader(response);
-      watched.answer = { slot: next() - 1, unreachable: next() };
+      const answer = { slot: next() - 1, unreachable: next(), tried: next(), commit: next() };
+      if (answer.commit !== watched.answer?.commit) watched.commitSince = this.#now;
+      watched.answer = answer;
     });
   }
 
@@ -153,6 +175,12 @@ export class HealthWatch {
       : this.#concern("stalled", watched, answeredAt);
   }
 
+  #stuckCommitOf(watched: Watched): Concern | null {
+    const { answer, answeredAt, commitSince } = watched;
+    if (answer!.commit === 0 || answeredAt - commitSince < CONCERN_MS) return null;
+    return this.#concern("cannot commit", watched, commitSince);
+  }
+
   /** What other mounts have long been waiting for from this one. It needs no message of ours. */
   #waitFor(watched: Watched): Concern | null {
     const waiters = new Set<Watched>();
@@ -170,6 +198,14 @@ export class HealthWatch {
         waiters.add(waiter);
         lockSince ??= since;
       }
+    }
+    // A program may keep a file lock for as long as it likes, but a mount that hangs cannot give one back.
+    const hangs = this.#silenceOf(watched) !== null;
+    for (const peer of hangs ? this.env.fileLockWaitersFor(watched.client) : []) {
+      const waiter = this.#all.get(peer);
+      if (waiter === undefined) continue;
+      waiters.add(waiter);
+      lockSince ??= watched.answeredAt;
     }
     if (lockSince !== undefined) {
       return this.#concern("holds lock", watched, lockSince, [...waiters]);

@@ -137,6 +137,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.health = new HealthWatch({
       ...env,
       waitersOf: (invalidation) => this.locks.waitersOf(invalidation),
+      fileLockWaitersFor: (holder) => this.fileLocks.waitersFor(holder),
       evict: (client, silentMs) => {
         env.log(
           `warning: client ${ridText(client.rid)} is evicted: others wait for it, ` +

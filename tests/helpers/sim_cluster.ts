@@ -439,6 +439,9 @@ export class SimNode {
     if (options.noClient !== true) this.client.start();
   }
 
+  /** Of the filesystem on this node, if it has one. */
+  commitUnderWay = (): number => 0;
+
   /** As cli/mount/health.ts does. `main` stands for the thread that uses no device. */
   #showHealth(main: Reactor): NonNullable<ClientEnv["onHealth"]> {
     const responder = new HealthResponder(this.reactor, this.slot ?? -1),
@@ -452,7 +455,7 @@ export class SimNode {
       const term = this.watchedTerm = this.client.serverTerm;
       if (this.slot !== null) this.serverReactor.setTimer(0, () => this.server.standBy(term));
       pulse.answered(server, term);
-      return responder.answer(summary);
+      return responder.answer(summary, this.commitUnderWay());
     };
   }
 

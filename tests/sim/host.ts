@@ -88,6 +88,7 @@ export class SimHost {
     const meta = new HostDevice(cluster.meta, this), data = new HostDevice(cluster.data, this);
     // Now and then a path fails over: long enough for a commit to let changes go on.
     const dataMs = () => node.random.oneIn(200) ? 2000 : this.diskMs * 10 || 5;
+    node.commitUnderWay = () => this.fs.trans.commitUnderWay;
     this.fs = new MountedFs({
       meta,
       data,

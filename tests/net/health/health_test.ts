@@ -3,6 +3,13 @@
 import assert from "node:assert/strict";
 import { FormatError } from "../../../format/bytes.ts";
 import { ECONNREFUSED } from "../../../format/errno.ts";
+import {
+  CONFLICT,
+  encodeRecords,
+  EXCLUSIVE,
+  record,
+  WAIT,
+} from "../../../format/file_lock_wire.ts";
 import { NET_MAX_DATA_LEN } from "../../../format/wire.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { readFenceFailures } from "../../../net/fencing/failures.ts";
@@ -89,6 +96,53 @@ Deno.test("a port that a firewall refuses is a warning until it is open", async 
   assert.equal(await verdictAfter(6_000, own), "ok");
 });
 
+Deno.test("a new node is not ok before its first probes have a result", async () => {
+  const { c, own } = await cluster({ isIdle: true });
+  assert.equal(await verdictAfter(5_000, own), "ok");
+  const { reactor } = c.node(null, { addr: 0x0a000103, evictMs: 0 });
+  const connect = reactor.connectTcp.bind(reactor);
+  reactor.connectTcp = (to, ...rest) =>
+    to.addr === c.leader!.addr
+      ? connect(to, ...rest)
+      : Promise.reject(new FsError(ECONNREFUSED, "rejected"));
+  assert.match(await verdictAfter(500, own), /^warning; not every node has shown yet/);
+  for (let i = 0; i < 16; i++) assert.match(await verdictAfter(500, own), /^warning/);
+  assert.match(await verdictAfter(0, own), /10.0.1.3 cannot connect/);
+});
+
+Deno.test("a commit that does not end is named, unlike one commit after another", async () => {
+  const { c, own, other } = await cluster({ isIdle: true });
+  let commit = 0;
+  other.commitUnderWay = () => ++commit;
+  assert.equal(await verdictAfter(30_000, own), "ok");
+  other.commitUnderWay = () => commit;
+  assert.match(await verdictAfter(20_000, own), /^warning; .*10.0.1.2 has not finished a commit/);
+  assert.match(await verdictAfter(70_000, own), /^critical; .*has not finished a commit for 9\d s/);
+  other.commitUnderWay = () => 0;
+  assert.equal(await verdictAfter(5_000, own), "ok");
+  assert.equal(c.fenced.size, 0);
+});
+
+Deno.test("a node that stops while another already waits for its file lock is evicted", async () => {
+  const { c, own } = await cluster({ isIdle: true }), granted: number[] = [];
+  const message = (op: number) =>
+    encodeRecords([record(op, 7, { start: 0n, end: 1n, mode: EXCLUSIVE })]);
+  const nodes = [3, 4].map((nr) => c.node(null, { addr: 0x0a000100 + nr, evictMs: 0 }));
+  for (const { client } of nodes) {
+    client.fileLocks.join({ newServer() {}, serve: (_, respond) => respond(message(CONFLICT)) });
+  }
+  for (const [i, { client }] of nodes.entries()) {
+    await c.world.run(1_000);
+    client.fileLocks.send(message(WAIT), () => granted.push(i));
+  }
+  assert.equal(await verdictAfter(80_000, own), "ok");
+  nodes[0].stop(1e6);
+  assert.match(await verdictAfter(20_000, own), /10.0.1.3 has not given .* keeps 10.0.1.4 waiting/);
+  assert.deepEqual(granted, [0]);
+  assert.equal(await verdictAfter(60_000, own), "ok");
+  assert.deepEqual([granted, [...c.fenced]], [[0, 1], [nodes[0].rid]]);
+});
+
 Deno.test("a failed fencing is critical under each later server, until its mount is back", async () => {
   const { c, own, other } = await cluster({ evictMs: 30_000 });
   c.fence = "refuse";
@@ -135,6 +189,7 @@ Deno.test("the largest summary fits into a frame, and no part of it passes for a
   const summary: HealthSummary = {
     unwatched: 1,
     unfenced: 2,
+    untried: 3,
     standbys: Array(15).fill({ slot: 3, addr: 4, port: 5 }),
     concerns: Array(MAX_CONCERNS).fill(concern),
   };
