@@ -30,7 +30,7 @@ import { mountName } from "../../format/mount_name.ts";
 import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
 import { recordFatalDamage } from "./fatal_damage.ts";
-import { ownSlot } from "./own_slot.ts";
+import { memberAddress, ownSlot } from "./own_slot.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
 import type { Serve, SetOptions, ToFs, ToQuorum, ToServer } from "./messages.ts";
 import { guardedNetwork } from "./network.ts";
@@ -61,6 +61,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
   const volume = openVolume(meta, data);
   const random = new SystemRandom();
   const metaQueue = openQueue(context, meta, "meta");
+  reactor.tcpSource = memberAddress(volume.superBlock, init.options);
   const network = guardedNetwork(context, {
     // One that has been accepted before tries on: keys can be put right while it waits.
     onRefused: ({ errno, message }) => {

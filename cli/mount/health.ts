@@ -28,12 +28,17 @@ export function healthAnswers(
 }
 
 /** Sends pulses when they are due, until the returned function is called. */
-export function keepPulsing(pulse: Pulse, keys: () => readonly ClusterKey[], log: Log): () => void {
+export function keepPulsing(
+  pulse: Pulse,
+  source: number | null,
+  keys: () => readonly ClusterKey[],
+  log: Log,
+): () => void {
   const logOnce = withoutRepeats(log);
   let sending: Promise<void> | null = null;
   const timer = setInterval(() => {
     if (!pulse.isDue()) return;
-    sending ??= withNetwork(keys(), (network) => pulse.send(network))
+    sending ??= withNetwork(keys(), (network) => pulse.send(network), source)
       .catch((e) =>
         logOnce(`warning: cannot show the leader that this mount lives: ${reasonOf(e)}`)
       )

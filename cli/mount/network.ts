@@ -48,8 +48,10 @@ export function guardedNetwork(
 export async function withNetwork<T>(
   keys: readonly ClusterKey[],
   use: (guarded: Reactor, plain: Reactor) => Promise<T>,
+  tcpSource: number | null = null,
 ): Promise<T> {
   const reactor = new SystemReactor();
+  reactor.tcpSource = tcpSource;
   try {
     const guarded = guardedNetwork({ reactor, keyring: new Keyring(keys), log: () => {} });
     return await reactor.runUntil(reactor.outside(use(guarded, reactor)));

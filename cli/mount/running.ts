@@ -40,6 +40,7 @@ import { ForcedUnmount } from "./umount_helper.ts";
 import { clusterAddress, vouchFor } from "./vouching.ts";
 import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
 import { Pulse } from "../../net/health/pulse.ts";
+import { memberAddress } from "./own_slot.ts";
 import { keepPulsing } from "./health.ts";
 import { writingTo } from "./paths.ts";
 
@@ -128,7 +129,8 @@ export class RunningMount {
   async run(): Promise<void> {
     const stopListening = onRequestToEnd((signal) => this.#askedToEnd(signal));
     const stopWatching = this.#watchKeys();
-    const stopPulsing = keepPulsing(this.#pulse, () => this.#keys, this.#log);
+    const source = memberAddress(this.#guarded.volume.superBlock, this.#params.options);
+    const stopPulsing = keepPulsing(this.#pulse, source, () => this.#keys, this.#log);
     const stopWatchingDisks = this.#params.registration?.watch(
       this.#gate,
       (e) => this.#fail("fencing", e),

@@ -99,6 +99,8 @@ export class SystemReactor extends SystemClock implements Reactor {
   readonly wakeFd: number;
   /** Called after a wake-up. */
   onWake: () => void = () => {};
+  /** The address from which it connects; null: the routes choose. */
+  tcpSource: number | null = null;
 
   readonly #timers = new TimerHeap();
   readonly #poller = new Poller();
@@ -234,7 +236,7 @@ export class SystemReactor extends SystemClock implements Reactor {
 
   connectTcp(to: Ipv4Addr, timeoutMs: number, options: TcpOptions): Promise<TcpStream> {
     return new Promise((resolve, reject) => {
-      const { fd, error } = startConnect(to);
+      const { fd, error } = startConnect(to, this.tcpSource);
       const where = `connect to ${formatAddr(to)}`;
       if (error !== 0 && error !== EINPROGRESS) {
         closeFd(fd);

@@ -14,6 +14,7 @@ const SO_REUSEADDR = 2;
 const SO_ERROR = 4;
 const SO_KEEPALIVE = 9;
 export const IPPROTO_TCP = 6;
+const IPPROTO_IP = 0, IP_BIND_ADDRESS_NO_PORT = 24;
 const TCP_NODELAY = 1;
 const TCP_KEEPIDLE = 4;
 const TCP_KEEPINTVL = 5;
@@ -99,8 +100,13 @@ export function udpSocket(at: Ipv4Addr): number {
 }
 
 /** Begins to connect: the socket and 0, EINPROGRESS, or why it failed at once. */
-export function startConnect(to: Ipv4Addr): { fd: number; error: number } {
+export function startConnect(to: Ipv4Addr, source: number | null): { fd: number; error: number } {
   const fd = newSocket(SOCK_STREAM);
+  if (source !== null) {
+    // Leaves the choice of the port to `connect`, which can share one among peers.
+    setOption(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1);
+    bindSocket(fd, { addr: source, port: 0 });
+  }
   const address = sockaddr(to);
   for (;;) {
     if (libc.connect(fd, address, 16) === 0) return { fd, error: 0 };

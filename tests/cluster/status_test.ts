@@ -39,10 +39,9 @@ async function rehearse(hosts: readonly TestHost[], dir: string): Promise<void> 
   ]);
   const isOff = (...args: string[]) => tester.scoutfs("fenced", "--is-off", victim.addr, ...args);
   assert.match((await isOff()).err, /run it on a terminal, or add --yes/);
-  // All mounts connect from the first member's address.
   assert.match(
     (await isOff("--yes")).err,
-    victim.nr === 0 ? /is this host/ : /is not taken as off, since/,
+    /is not taken as off, since/,
   );
   const kill = `[ $SCOUTFS_FENCED_REQ_IP = ${victim.addr} ] && kill -9 ${victim.servers()[0]}`;
   const ran = await tester.scoutfs("fenced", "--test", victim.addr, "-c", configure("kill", kill));
@@ -82,6 +81,8 @@ hostsTest(
         new RegExp(`^  leader +${leader.nr} +${leader.addr}:\\d+ +${rid} +mounted`, "m"),
       );
     }
+    // The routes would choose 127.0.0.1, and the leader would have that address fenced.
+    for (const { addr } of [b, c]) assert.ok(leader.logged(`connected from ${addr}:`), addr);
     const well = await json(leader);
     assert.deepEqual(
       [well.health, well.leader?.rid, well.members.length, well.clients.length, well.fencing],
