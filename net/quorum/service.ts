@@ -136,6 +136,8 @@ export interface QuorumEnv extends Access {
 
 /** How often a member that wants to stand asks whether it has seen the slots. */
 const LOOK_WAIT_MS = 10;
+/** A leader whose server has failed leaves the election to the others for so long. */
+const YIELD_MS = 2_000;
 
 type Phase = "new" | "running" | "leaving" | "ended";
 
@@ -177,6 +179,8 @@ export class QuorumService {
   #serverEvent = 0;
   /** What has become of the last leader, as far as that is known. */
   #graceMs = 0;
+  /** Another member may succeed where our server has failed, as at fencing. */
+  #yieldsUntil = 0;
   readonly #traffic = new QuorumTraffic();
   readonly #logRefusal: Log;
 
@@ -512,6 +516,11 @@ export class QuorumService {
    * missed by others too stands: a higher term ends a healthy leader.
    */
   #mayStand(quorum: Quorum, now: number): boolean {
+    if (now < this.#yieldsUntil) {
+      this.#canvass.cancel();
+      quorum.deadline = this.#yieldsUntil;
+      return false;
+    }
     // While the device is silent, slots may be given that change the majority, and a candidacy
     // could not be recorded.
     if (!this.#slotWatch.isCurrent || this.#tasks.isBusy) {
@@ -539,6 +548,9 @@ export class QuorumService {
 
   #serverChanged(): void {
     if (this.#env.server.state === "down") {
+      if (this.role === "leader" && this.#otherSlots().length > 0) {
+        this.#yieldsUntil = this.#env.reactor.now() + YIELD_MS;
+      }
       const waiters = this.#serverDown;
       this.#serverDown = [];
       for (const resolve of waiters) resolve();

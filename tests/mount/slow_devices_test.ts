@@ -143,6 +143,18 @@ for (
 }
 
 slowTest(
+  "status names a node whose device is read but takes no writes",
+  `
+  up; blockdev --setro $DATA
+  dd if=/dev/zero of="$MNT/new" bs=4k count=1 conv=fsync status=none & writer=$!
+  eventually 'sleep 5; [[ $(scoutfs status || :) = *"has not finished a commit"* ]]'
+  blockdev --setrw $DATA; wait $writer
+  eventually 'scoutfs status'
+  down
+`,
+);
+
+slowTest(
   "requests that the kernel splits for lack of huge pages do not overfill a silent device's queue",
   `
   # PR_SET_THP_DISABLE

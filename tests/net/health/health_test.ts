@@ -176,6 +176,15 @@ Deno.test("a failed fencing gets no member fenced for the former leader of its s
   }
 });
 
+Deno.test("the members take turns at a fencing that fails", async () => {
+  const { c, followers: [a, b] } = await cluster({ isIdle: true }), askers: boolean[] = [];
+  c.fence = "refuse";
+  c.onFenceRequest = () => askers.push(a.term > b.term);
+  c.leader!.crash();
+  await c.world.until(300_000, () => askers.length === 6, "six requests");
+  assert.ok(askers.every((asker, i) => asker !== askers[i - 1]), askers.join());
+});
+
 Deno.test("the largest summary fits into a frame, and no part of it passes for a whole one", () => {
   const others = Array(MAX_OTHERS).fill(0xfffffffe);
   const concern = {
