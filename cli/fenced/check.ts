@@ -7,7 +7,9 @@
  */
 
 import { accessSync, constants } from "node:fs";
+import { ipv4Text } from "../../format/block.ts";
 import { EIO } from "../../format/errno.ts";
+import { ridText } from "../../format/mount_name.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
@@ -42,6 +44,21 @@ export async function checkFencing(
   return status === 0 ? null : words || failureText(check, status, "");
 }
 
+/** A member of an older version or of the kernel module is also fenced by the address that it connects from. */
+export async function checkNode(
+  command: FenceCommand,
+  rid: string,
+  address: string,
+  mounts: readonly { rid: bigint; addr: number }[],
+): Promise<string | null> {
+  const why = await checkFencing(command, rid, address),
+    mount = mounts.find((m) => ridText(m.rid) === rid);
+  const source = mount === undefined ? address : ipv4Text(mount.addr);
+  if (why !== null || source === address) return why;
+  const whyNotSource = await checkFencing(command, rid, source);
+  return whyNotSource === null ? null : `it connects from ${source}: ${whyNotSource}`;
+}
+
 /** A link that leads back to the fence command is no check. */
 export const checkOf = (run: string): string | undefined =>
   [`${run}.check`, `${realPath(run)}.check`].find((path) =>
@@ -74,7 +91,7 @@ async function checkVolume(
   command: FenceCommand | FsError | null,
 ): Promise<FailedCheck[]> {
   const say = (line: string) => printLine(printable(`${mount.mountpoint}: ${line}`));
-  const { members, clients } = statusOf(await gather(mount, () => {}));
+  const facts = await gather(mount, () => {}), { members, clients } = statusOf(facts);
   const others = [...members, ...clients].filter(({ rid, state }) =>
     rid !== mount.rid && state === "mounted"
   );
@@ -102,7 +119,7 @@ async function checkVolume(
         ? command.message
         : lacksDaemon
         ? NO_DAEMON
-        : await checkFencing(command, node.rid!, address);
+        : await checkNode(command, node.rid!, address, facts.census.mounts);
     say(`fencing ${address} ${why === null ? passed : `would fail: ${why}`}`);
     if (why !== null) failed.push({ address, why });
   }

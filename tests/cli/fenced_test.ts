@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { scanRequests } from "../../cli/fenced/scan.ts";
 import { mountTest, processesWith, run, until } from "../helpers/volume.ts";
 import { FenceRunner } from "../../net/fencing/command.ts";
-import { checkFencing } from "../../cli/fenced/check.ts";
+import { checkFencing, checkNode } from "../../cli/fenced/check.ts";
 
 const RID = "00c0ffee00c0ffee";
 
@@ -153,6 +153,17 @@ Deno.test("a check runs COMMAND.check, and never the command", async () => {
   assert.equal(await check(), "no x");
   assert.match(`${await check(`${dir}/absent`)}`, /is missing/);
   assert.throws(() => Deno.statSync(`${dir}/asked`), Deno.errors.NotFound);
+  await Deno.remove(dir, { recursive: true });
+});
+
+Deno.test("a check also tries the address that a member connects from", async () => {
+  const { dir, command } = await request(0);
+  const script = "#!/bin/sh\necho not listed; [ $SCOUTFS_FENCED_REQ_IP = 127.0.0.1 ]";
+  Deno.writeTextFileSync(`${command}.check`, script, { mode: 0o755 });
+  const from = (addr: number) =>
+    checkNode({ run: command, args: [] }, RID, "127.0.0.1", [{ rid: BigInt(`0x${RID}`), addr }]);
+  assert.equal(await from(0x7f000001), null);
+  assert.equal(await from(0x7f000002), "it connects from 127.0.0.2: not listed");
   await Deno.remove(dir, { recursive: true });
 });
 
