@@ -521,21 +521,25 @@ stepAlone("the host's life: a late address, reloads, updates, isolate and full d
   await findFiles(host);
 });
 
-stepAlone("the host's life: only a late address holds up the boot", ["fstab"], async (host) => {
-  const failsWith = async (words: string) => {
-    await host.until("systemctl is-failed mnt-vol.mount");
-    await host.until(`journalctl -b -t mount | grep '${words}'`);
-    assert.equal(await host.sh("systemctl list-units --no-legend 'scoutfs@*'"), "");
-  };
-  await host.sh("sed -i s/10.77/10.78/ /etc/systemd/network/10-lan.network");
-  await host.reboot();
-  await host.until("test $(journalctl -b -t scoutfs | grep -c 'cannot mount.*cannot bind') -ge 2");
-  await host.sh("rm /etc/scoutfs/cluster.key");
-  await failsWith("cluster.key");
-  await host.sh("sed -i s/_netdev/nonsense,_netdev/ /etc/fstab");
-  await host.reboot();
-  await failsWith("nonsense");
-});
+// No `step`: giving the mount up can meet its next try, whose helpers systemd then kills.
+Deno.test("the host's life: only a late address holds up the boot", () =>
+  withSite({ hosts: ["fstab"] }, async ({ hosts: [host] }) => {
+    const failsWith = async (words: string) => {
+      await host.until("systemctl is-failed mnt-vol.mount");
+      await host.until(`journalctl -b -t mount | grep '${words}'`);
+      assert.equal(await host.sh("systemctl list-units --no-legend 'scoutfs@*'"), "");
+    };
+    await host.sh("sed -i s/10.77/10.78/ /etc/systemd/network/10-lan.network");
+    await host.reboot();
+    await host.until(
+      "test $(journalctl -b -t scoutfs | grep -c 'cannot mount.*cannot bind') -ge 2",
+    );
+    await host.sh("rm /etc/scoutfs/cluster.key");
+    await failsWith("cluster.key");
+    await host.sh("sed -i s/_netdev/nonsense,_netdev/ /etc/fstab");
+    await host.reboot();
+    await failsWith("nonsense");
+  }));
 
 step("the host's life: clocks are stepped by a day, back and forth", {
   hosts: ALL_WAYS,
