@@ -123,9 +123,15 @@ finish() {
 show() { if declare -F "${kind}_show" >/dev/null; then "${kind}_show"; else listing; fi; }
 
 request() {
-  local id
+  local id said asked=$SECONDS
   id=$(scoutfs archive stage --detach --keep 1m -r .)
-  scoutfs archive wait "$id" >&2
+  if ! said=$(scoutfs archive wait "$id"); then
+    echo "$said" >&2
+    # A hung host can hold the volume up for longer than that minute. The user then asks again.
+    [[ $said == "request $id: expired"* ]] && ((SECONDS - asked >= 60)) || exit 1
+    request
+    return
+  fi
   show
   scoutfs archive cancel "$id" >&2
 }
