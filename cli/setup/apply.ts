@@ -7,7 +7,6 @@ import { FsError } from "../../fs/io/errors.ts";
 import { removeIfThere } from "../../fs/sys/json_files.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
-import { ROUND_MS } from "../../net/health/summary.ts";
 import { invalidValue } from "../terminal/command.ts";
 import { printLine } from "../terminal/output.ts";
 import { CONFIG_DIR, textOf } from "./definitions.ts";
@@ -15,8 +14,6 @@ import type { Plan, PlannedFile } from "./plan.ts";
 import { isEnabled, propertyOf, systemctl } from "./systemd.ts";
 
 const MOUNT_SECS = 120;
-/** By then the other members have probed a new one's port twice, and have told the leader. */
-const PROBES_MS = 4 * ROUND_MS;
 
 /** Returns whether the volume is mounted. */
 export async function carryOut(
@@ -49,7 +46,6 @@ export async function carryOut(
     return false;
   }
   await untilStarted(unit);
-  await pause(PROBES_MS);
   return true;
 }
 
