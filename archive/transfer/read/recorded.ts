@@ -8,7 +8,7 @@ import type { Subject } from "../../stored/copies/survey.ts";
 import { KeptIndex } from "../../stored/index/open.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { findSources } from "../../stored/state/sources.ts";
-import { packTag } from "../../stored/state/stamp.ts";
+import { packTag, stampedPieces } from "../../stored/state/stamp.ts";
 import { Fetcher, type KnownCopies, type Through, type Via } from "./fetch.ts";
 
 /** A reader waits for so many segments and points to be indexed. */
@@ -53,7 +53,11 @@ export function fetcherOf(
       // A surplus pack without a record was reclaimed.
       return (record !== null || isOwn) && reader.targetsOf(record).includes(target);
     },
-    piecesOf: (ino) => piecesInPoints(copies, ino),
+    // A restored file is in no point yet, but the versions that it shares chunks with are in its stamp.
+    piecesOf: async (ino) => [
+      ...await piecesInPoints(copies, ino),
+      ...stampedPieces(info.xattrs).map(({ piece }) => piece),
+    ],
   };
   const through: Through = async (found, read) =>
     await read({ ...found, source: await copies.sharedReads.sourceOf(found.piece, found) });

@@ -5,6 +5,7 @@ import { Buffer } from "node:buffer";
 import { tableRange } from "../../../../archive/stored/pack/chunks.ts";
 import { packKey, type Piece } from "../../../../archive/stored/pack/manifest.ts";
 import { PastTree } from "../../../../archive/transfer/past/past_tree.ts";
+import { restore } from "../../../../archive/transfer/restore/restore.ts";
 import { DAY_MS } from "../../../../archive/base/policy/units.ts";
 import { reclaim } from "../../../../archive/upkeep/reclaim/reclaim.ts";
 import { Rig } from "../../agent/rig.ts";
@@ -153,3 +154,18 @@ for (const [reader, read] of Object.entries(READERS)) {
     assert.equal(await read(one), null);
   });
 }
+
+Deno.test("a restored file gets a rotted chunk from the version that it shares others with", async () => {
+  const { rig, file, a, b } = await released();
+  await rig.stage();
+  file.data.set(rig.bytes(100));
+  rig.disk.write(file.ino, 0, file.data.slice(0, 100));
+  await rig.once();
+  const last = file.stamp()!.pieces.at(-1)!;
+  assert.deepEqual([last.offset, last.within], [4 * CHUNK, undefined]);
+  for (const place of [a, b]) place.spoil(packKey(last.pack), last.at);
+  rig.disk.remove(rig.disk.at("f"));
+  await restore(rig.env(), { paths: ["f"] }, () => {});
+  await rig.stage();
+  assert.deepEqual(rig.disk.read(rig.disk.tree().get("f")!.ino), file.data);
+});
