@@ -24,6 +24,9 @@ export const SHARE = {
 
 export const restAfter = (tookMs: number, share: number): number => tookMs * (1 / share - 1);
 
+/** The rest between two readings of so many files, for the rare changes that nothing announces. */
+export const rereadAfter = (files: number): number => Math.min(files * SECOND / 50, HOUR);
+
 interface Bounds {
   readonly leastMs: number;
   readonly mostMs: number;

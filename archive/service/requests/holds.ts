@@ -43,9 +43,10 @@ export async function removeStrayHolds(archive: Archive, record: RequestRecord):
   }
 }
 
-/** It reads the deferred files only. */
-export async function requeueUnheld(archive: Archive): Promise<void> {
+/** It reads the deferred files only, and returns their number. */
+export async function requeueUnheld(archive: Archive): Promise<number> {
   const { volume, clock, signal } = archive, from = { seq: clock.now() + GRACE_MS + 1, ino: 0 };
+  let files = 0;
   for await (const entries of RELEASABLE.walk(volume, FOREVER, from)) {
     signal.throwIfAborted();
     const infos = await describeReadable(volume, entries.map(({ ino }) => ino));
@@ -55,5 +56,7 @@ export async function requeueUnheld(archive: Archive): Promise<void> {
       return holders instanceof FsError || holders.length > 0 ? [] : requeueing(info, clock.now());
     });
     await changeAll(volume, changes.filter(({ remove }) => remove.length > 0));
+    files += entries.length;
   }
+  return files;
 }

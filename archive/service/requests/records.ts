@@ -190,8 +190,9 @@ export async function clearRequest(archive: Archive, record: RequestRecord): Pro
   const { info: { ino }, head, isCleared, progress } = record;
   if (isCleared) return;
   await changeAll(archive.volume, [{ ino, remove: [spaceTotal(head.uid)] }]);
-  // Whoever holds files has written the progress first.
-  for (let nr = 0; progress !== undefined && nr < head.parts; nr++) {
+  // Only the admission to a share holds files before the progress is written.
+  const mayHold = progress !== undefined || head.hasShare;
+  for (let nr = 0; mayHold && nr < head.parts; nr++) {
     archive.signal.throwIfAborted();
     const part = await readPart(archive, record, nr).catch(nullFor(ENOENT));
     await removeHolds(archive, ino, part?.entries.map(({ ino }) => ino) ?? []);

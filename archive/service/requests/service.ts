@@ -2,12 +2,12 @@
  * An agent's work for requests: it admits those whose turn has come, stages those that are open, takes the
  * holds off the files of those that have ended, and a day later removes their records.
  *
- * Invariant: it keeps nothing but pauses in memory. A request's record says what is to be done.
+ * Invariant: what it keeps in memory only saves work. A request's record says what is to be done.
  */
 
 import { FairSlots } from "../../base/fair_slots.ts";
 import { type JobResult, NOTHING_DONE, stoppedBy } from "../../base/job_result.ts";
-import { BACKOFF, backoff, restAfter, SHARE } from "../../base/pauses.ts";
+import { BACKOFF, backoff, rereadAfter, restAfter, SHARE } from "../../base/pauses.ts";
 import { type Agent, renewedAgent } from "../../transfer/agent.ts";
 import type { Tell } from "../../stored/copies/survey.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
@@ -15,11 +15,12 @@ import type { Stager } from "../../transfer/stage/stager.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import { REQUESTS } from "../../stored/state/queues.ts";
 import { holdEndOf, isAbandoned, type RequestRecord } from "../../stored/state/requests.ts";
+import { awaitsAdmission, HeldFiles } from "./held_files.ts";
 import { removeStrayHolds, requeueUnheld } from "./holds.ts";
 import { usersWithRoom } from "./limits.ts";
 import { clearRequest, OPEN, readRequests, removeRequest, sweepRecords } from "./records.ts";
 import { Serving } from "./serving.ts";
-import { admitRequests, awaitsAdmission } from "./shares.ts";
+import { admitRequests } from "./shares.ts";
 
 /** Between two calls of `step`. */
 export const STEP_MS = 500;
@@ -32,6 +33,8 @@ const MOST_TOOK_MS = 300_000;
 /** The end of one request can admit another, and `serveOnce` must end while users go on asking. */
 const MOST_LOOKS = 4;
 const READ_AT_ONCE = 4;
+/** For so long a request's files are taken to be as they were asked for. Later they are counted anew. */
+const FRESH_MS = 10_000;
 
 /** Ends the work for one request. No `FsError`, so that nothing takes it for a failure. */
 const STOPPED = Symbol("the request has changed");
@@ -60,7 +63,8 @@ class Scan {
 
   constructor(
     private readonly share: number,
-    private readonly work: (agent: Agent) => Promise<void>,
+    /** It can return the least rest. */
+    private readonly work: (agent: Agent) => Promise<number | void>,
   ) {}
 
   step(first: Agent): void {
@@ -70,14 +74,15 @@ class Scan {
   /** It never rejects. */
   run(first: Agent): Promise<void> {
     const agent = renewedAgent(first), began = agent.clock.now(), end = new AbortController();
-    const finish = (thrown: Task["thrown"]) => {
+    const finish = (thrown: Task["thrown"], leastRestMs = 0) => {
       this.thrown = end.signal.aborted ? null : thrown;
-      this.#restMs = restAfter(Math.min(agent.clock.now() - began, MOST_TOOK_MS), this.share);
+      const tookMs = Math.min(agent.clock.now() - began, MOST_TOOK_MS);
+      this.#restMs = Math.max(restAfter(tookMs, this.share), leastRestMs);
       this.#running = null;
     };
     this.isDue = false;
     const done = this.work({ ...agent, signal: end.signal })
-      .then(() => finish(null), (error) => finish({ error }));
+      .then((restMs) => finish(null, restMs ?? 0), (error) => finish({ error }));
     this.#running = { end, done };
     return done;
   }
@@ -100,12 +105,16 @@ export class RequestService implements AsyncDisposable {
   #hasProgressed = false;
   /** The records that wait for admission. Looks need not read them, since `#admission` does. */
   #waiting = new Set<number>();
+  #heldFiles = new HeldFiles();
   readonly #admission = new Scan(SHARE.repeated, async (agent) => {
-    const waiting = await admitRequests(agent);
+    const waiting = await admitRequests(agent, this.#heldFiles);
     if (!this.#waiting.isSubsetOf(waiting)) this.#seen = undefined;
     this.#waiting = waiting;
   });
-  readonly #requeueing = new Scan(SHARE.estimate, requeueUnheld);
+  readonly #requeueing = new Scan(
+    SHARE.estimate,
+    (agent) => requeueUnheld(agent).then(rereadAfter),
+  );
   readonly #scans = [this.#admission, this.#requeueing];
 
   constructor(private readonly first: Agent, private readonly stager: Stager) {}
@@ -167,7 +176,9 @@ export class RequestService implements AsyncDisposable {
         record.owner === undefined && awaitsAdmission(record);
       const withRoom = records.some(isNew) ? await usersWithRoom(agent) : new Set();
       for (const record of records) {
-        if (isNew(record) && !withRoom.has(record.head.uid)) {
+        const { head: { uid, createdAt }, waitsFor } = record;
+        const isFresh = waitsFor === undefined && clock.now() - createdAt < FRESH_MS;
+        if (isNew(record) && !(isFresh && withRoom.has(uid))) {
           this.#waiting.add(record.info.ino);
           continue;
         }
@@ -175,6 +186,7 @@ export class RequestService implements AsyncDisposable {
         if (task !== null) this.#tasks.set(record.info.ino, task);
       }
     }
+    this.#heldFiles.forgetExpired(clock.now());
     this.#admission.isDue = this.#waiting.size > 0;
   }
 
@@ -258,6 +270,7 @@ export class RequestService implements AsyncDisposable {
     await Promise.all(this.#tasks.values().map(({ running }) => running));
     for (const scan of this.#scans) await scan.stop();
     this.#waiting.clear();
+    this.#heldFiles = new HeldFiles();
     this.#seen = undefined;
   }
 }

@@ -8,10 +8,7 @@
  *   requests neither wait behind a large one in vain, nor keep it waiting for ever.
  */
 
-import { ENOENT } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
-import { InodeSet } from "../../stored/catalog/inode_set.ts";
+import { batchesOf, InodeSet } from "../../stored/catalog/inode_set.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import {
@@ -22,15 +19,15 @@ import {
   MOST_STAGING_MS,
   type RequestRecord,
 } from "../../stored/state/requests.ts";
-import { mib, type ShareLimit, shareLimits, spaceToHold } from "./limits.ts";
-import { addNotes, noteOfLate, partsOf, readPart } from "./list.ts";
+import { awaitsAdmission, type FileSpaces, type HeldFiles } from "./held_files.ts";
+import { mib, type ShareLimit, shareLimits, spaceTotal } from "./limits.ts";
+import { addNotes, type Note, noteOfLate, PART_ENTRIES, partsOf } from "./list.ts";
 import { allRequests } from "./records.ts";
 
-export const awaitsAdmission = ({ head, progress, isAdmitted, cancelledAt }: RequestRecord) =>
-  head.hasShare && progress === undefined && !isAdmitted && cancelledAt === undefined;
+const bytesOf = ({ spaces }: FileSpaces): number => spaces.reduce((sum, bytes) => sum + bytes, 0);
 
 class Share {
-  readonly files = new InodeSet();
+  readonly #files = new InodeSet();
   usedBytes = 0;
   /** Of `usedBytes`, what requests hold that are younger than the one that is being decided. */
   youngerBytes = 0;
@@ -39,50 +36,28 @@ class Share {
 
   constructor(readonly limit: ShareLimit) {}
 
-  hasRoomFor(bytes: number): boolean {
+  #addedBy({ inos, spaces }: FileSpaces): number {
+    return inos.reduce((sum, ino, i) => this.#files.has(ino) ? sum : sum + spaces[i], 0);
+  }
+
+  hasRoomFor(files: FileSpaces): boolean {
+    const bytes = this.#addedBy(files);
     return bytes === 0 || bytes <= Math.min(this.limit.bytes - this.usedBytes, this.#spareBytes);
   }
 
-  take(files: InodeSet, bytes: number): void {
-    this.files.addAll(files);
+  /** Returns the bytes that the files have added. */
+  take(files: FileSpaces): number {
+    const bytes = this.#addedBy(files);
+    for (const ino of files.inos) this.#files.add(ino);
     this.usedBytes += bytes;
     this.#spareBytes -= bytes;
+    return bytes;
   }
 
   /** Sees that a waiting request fits once the holds of all older requests have ended. */
   reserve(bytes: number): void {
     this.#spareBytes = Math.min(this.#spareBytes, this.limit.bytes - bytes - this.youngerBytes);
   }
-}
-
-/** The files that a request holds or is going to hold, their space, and what they add to each share. */
-async function measure(
-  archive: Archive,
-  record: RequestRecord,
-  shares: readonly Share[],
-  deviceBytes: number,
-) {
-  const need = { files: new InodeSet(), bytes: 0, added: shares.map(() => 0) };
-  const hold = holdName(record.info.ino), isDone = Boolean(record.progress?.completedAt);
-  for (let nr = 0; nr < record.head.parts; nr++) {
-    archive.signal.throwIfAborted();
-    // The request may have been removed since its record was read.
-    const part = await readPart(archive, record, nr).catch(nullFor(ENOENT));
-    const entries = part?.entries.filter((_, i) => !part.notes.has(i)) ?? [];
-    const infos = await archive.volume.describe(entries.map(({ ino }) => ino), hold);
-    entries.forEach(({ ino, version, bytes: size }, i) => {
-      const info = infos[i], bytes = info instanceof FsError ? size : spaceToHold(info);
-      const isHeld = info instanceof FsError
-        ? info.errno !== ENOENT
-        : `${info.dataVersion}` === version && (!isDone || info.xattrs.has(hold));
-      // A file that is larger than the device fails by itself.
-      if (!isHeld || need.files.has(ino) || bytes > deviceBytes) return;
-      need.files.add(ino);
-      need.bytes += bytes;
-      shares.forEach(({ files }, k) => need.added[k] += files.has(ino) ? 0 : bytes);
-    });
-  }
-  return need;
 }
 
 /** The requests that have a part of a share or wait for one, the oldest first. */
@@ -96,16 +71,35 @@ async function requestsInShares(archive: Archive): Promise<RequestRecord[]> {
   return records.sort((a, b) => a.head.createdAt - b.head.createdAt || a.info.ino - b.info.ino);
 }
 
-async function failAllFiles(archive: Archive, record: RequestRecord, obstacle: string) {
-  const note = noteOfLate(obstacle);
+const admitting = ({ info: { ino } }: RequestRecord) => (
+  { ino, set: fieldsOf({ isAdmitted: true }), remove: [fieldName("waitsFor")] }
+);
+
+/** The request then needs no space, and ends as any other does. */
+async function failAllFiles(archive: Archive, record: RequestRecord, note: Note) {
   for await (const { ino, entries, notes } of partsOf(archive, record)) {
     const open = entries.keys().filter((i) => !notes.has(i));
     await addNotes(archive, ino, open.map((i) => [i, note] as const));
   }
+  await changeAll(archive.volume, [admitting(record)]);
+}
+
+type PresentFiles = Awaited<ReturnType<HeldFiles["read"]>>;
+
+/** Staging holds the versions in the list. Rewritten files get their holds here, as they were counted. */
+async function admit({ volume }: Archive, record: RequestRecord, files: PresentFiles) {
+  const { info: { ino }, head: { uid } } = record, hold = holdName(ino);
+  if (files.rewritten.size > 0) {
+    await changeAll(volume, [{ ino, set: [[spaceTotal(uid), `${bytesOf(files)}`]] }]);
+  }
+  for (const batch of batchesOf(files.rewritten, PART_ENTRIES)) {
+    await changeAll(volume, batch.map(([ino, version]) => ({ ino, set: [[hold, version]] })));
+  }
+  await changeAll(volume, [admitting(record)]);
 }
 
 /** Admits the requests whose turn has come. Returns the inodes of the records of those that wait on. */
-export async function admitRequests(archive: Archive): Promise<Set<number>> {
+export async function admitRequests(archive: Archive, heldFiles: HeldFiles): Promise<Set<number>> {
   const { volume, clock } = archive, { total: deviceBytes } = await volume.dataSpace();
   const limitsOf = (uid: number) => shareLimits(archive, uid, deviceBytes);
   const ofAll = new Share(limitsOf(0).ofAll), ofUsers = new Map<number, Share>();
@@ -114,11 +108,11 @@ export async function admitRequests(archive: Archive): Promise<Set<number>> {
     return [ofUsers.get(uid)!, ofAll];
   };
   const records = await requestsInShares(archive), held = new Map<RequestRecord, number[]>();
+  const read = (record: RequestRecord) => heldFiles.read(archive, record, deviceBytes);
+  await heldFiles.forgetChanged(archive, records);
   for (const record of records.filter((record) => !awaitsAdmission(record))) {
-    const shares = sharesOf(record);
-    const { files, added } = await measure(archive, record, shares, deviceBytes);
-    shares.forEach((share, k) => share.take(files, added[k]));
-    held.set(record, added);
+    const files = heldFiles.remembered(record) ?? await read(record);
+    held.set(record, sharesOf(record).map((share) => share.take(files)));
   }
   for (const share of [ofAll, ...ofUsers.values()]) share.youngerBytes = share.usedBytes;
 
@@ -127,34 +121,47 @@ export async function admitRequests(archive: Archive): Promise<Set<number>> {
     const shares = sharesOf(record), { ino } = record.info;
     held.get(record)?.forEach((bytes, k) => shares[k].youngerBytes -= bytes);
     if (held.has(record)) continue;
-    const waitsFor = claim(shares, await measure(archive, record, shares, deviceBytes));
-    if (waitsFor !== null && clock.now() < record.head.createdAt + MOST_STAGING_MS) {
-      waiting.add(ino);
-      const isNew = waitsFor !== record.waitsFor;
-      await changeAll(volume, isNew ? [{ ino, set: fieldsOf({ waitsFor }) }] : []);
+    const fits = (files: FileSpaces) => shares.every((share) => share.hasRoomFor(files));
+    let files = heldFiles.remembered(record);
+    // Its files may have grown, so only a new reading can admit it.
+    if (files === undefined || fits(files)) {
+      const present = files = await read(record), excess = excessOf(shares, present);
+      if (fits(present)) {
+        for (const share of shares) share.take(present);
+        await admit(archive, record, present);
+        continue;
+      }
+      if (excess !== null && present.rewritten.size > 0) {
+        await failAllFiles(archive, record, { state: "failed", reason: excess });
+        continue;
+      }
+    }
+    // A request that only another configuration can admit keeps nobody waiting.
+    const waitsFor = excessOf(shares, files) ?? reserve(shares, files);
+    if (clock.now() >= record.head.createdAt + MOST_STAGING_MS) {
+      await failAllFiles(archive, record, noteOfLate(waitsFor));
       continue;
     }
-    // It then needs no space, and ends as any other request does.
-    if (waitsFor !== null) await failAllFiles(archive, record, waitsFor);
-    const set = fieldsOf({ isAdmitted: true });
-    await changeAll(volume, [{ ino, set, remove: [fieldName("waitsFor")] }]);
+    waiting.add(ino);
+    const isNew = waitsFor !== record.waitsFor;
+    await changeAll(volume, isNew ? [{ ino, set: fieldsOf({ waitsFor }) }] : []);
   }
   return waiting;
 }
 
-/** Takes the space from the user's share and that of all, or reserves it and says what is lacking. */
-function claim(shares: readonly Share[], need: Awaited<ReturnType<typeof measure>>): string | null {
-  const { files, bytes, added } = need;
-  const full = shares.findIndex((share, k) => !share.hasRoomFor(added[k]));
-  if (full < 0) {
-    shares.forEach((share, k) => share.take(files, added[k]));
-    return null;
-  }
-  // A request that waits for its own user keeps no other user waiting. One that cannot fit any more,
-  // since the configuration has changed, keeps nobody waiting.
-  const canFit = shares.every(({ limit }) => bytes <= limit.bytes);
-  for (const share of canFit ? shares.slice(0, full + 1) : []) share.reserve(bytes);
-  const { limit } = shares[full];
-  return `its turn comes when other holds end: it needs ${mib(bytes, Math.ceil)}, ` +
-    `and ${limit.whose} may hold ${mib(limit.bytes)}`;
+const needText = (bytes: number, { limit }: Share): string =>
+  `it needs ${mib(bytes, Math.ceil)}, and ${limit.whose} may hold ${mib(limit.bytes)}`;
+
+/** Why the files would not even fit into empty shares; null if they would. */
+function excessOf(shares: readonly Share[], files: FileSpaces): string | null {
+  const bytes = bytesOf(files), small = shares.find(({ limit }) => bytes > limit.bytes);
+  return small ? `the request does not fit any more: ${needText(bytes, small)}` : null;
+}
+
+/** Reserves the space of a request that has to wait, and says what is lacking. */
+function reserve(shares: readonly Share[], files: FileSpaces): string {
+  const bytes = bytesOf(files), full = shares.findIndex((share) => !share.hasRoomFor(files));
+  // A request that waits for its own user keeps no other user waiting.
+  for (const share of shares.slice(0, full + 1)) share.reserve(bytes);
+  return `its turn comes when other holds end: ${needText(bytes, shares[full])}`;
 }

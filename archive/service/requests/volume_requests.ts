@@ -3,10 +3,17 @@
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
+import { newId } from "../../base/env.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import type { Viewer } from "../query/access.ts";
 import type { Archive } from "../../stored/state/home.ts";
-import { holdEndOf, holdLookup, type RequestRecord } from "../../stored/state/requests.ts";
+import { changeAll } from "../../stored/state/inodes.ts";
+import {
+  fieldsOf,
+  holdEndOf,
+  holdLookup,
+  type RequestRecord,
+} from "../../stored/state/requests.ts";
 import type { AskedPath, RequestedFile, Requests, RequestStatus, SubmitOptions } from "./api.ts";
 import type { Named } from "./gather.ts";
 import { removeHolds } from "./holds.ts";
@@ -205,6 +212,8 @@ export class VolumeRequests implements Requests {
       const inos = part.entries.filter(isMeant).map(({ ino }) => ino);
       await removeHolds(archive, record.info.ino, inos);
     }
+    const set = fieldsOf({ letGo: newId(archive.random) });
+    await changeAll(archive.volume, [{ ino: record.info.ino, set }]);
     // Each call reads after it has written, so the last of several parallel calls sees all notes.
     for await (const { entries, notes } of partsOf(archive, record)) {
       if (notes.size < entries.length) return await announce(archive);

@@ -55,6 +55,8 @@ interface RequestFields {
   /** A count of the shares has found room for it. A request that has `progress` needs no such mark. */
   readonly isAdmitted?: true;
   readonly progress?: RequestProgress;
+  /** Random, and new whenever its user lets some of its files go. */
+  readonly letGo?: string;
   readonly cancelledAt?: number;
   /** No file has its hold any more. */
   readonly isCleared?: true;
@@ -100,13 +102,13 @@ export async function isAbandoned({ volume, home }: Archive, { owner, head }: Re
 /** The attribute by which the request with that record holds a file. */
 export const holdName = (record: number): string => HOLD + record;
 
-/** A hold begins with the data_version that was asked for: a file that has grown could be of any size. */
-const holdersOf = ({ xattrs, dataVersion }: InodeInfo): number[] =>
-  [...xattrs].flatMap(([name, value]) =>
-    name.startsWith(HOLD) && value.split(" ")[0] === `${dataVersion}`
-      ? +name.slice(HOLD.length)
-      : []
-  );
+/** A hold is for the data_version that was counted: a file that has grown could be of any size. */
+export const heldVersionOf = ({ xattrs }: InodeInfo, record: number): string | undefined =>
+  xattrs.get(holdName(record))?.split(" ")[0];
+
+const holdersOf = (info: InodeInfo): number[] =>
+  [...info.xattrs.keys()].flatMap((name) => name.startsWith(HOLD) ? +name.slice(HOLD.length) : [])
+    .filter((record) => heldVersionOf(info, record) === `${info.dataVersion}`);
 
 /** The requests that hold each of the files now, or why that is not known. Without holds, no call. */
 export async function holdLookup(archive: Archive, infos: readonly InodeInfo[]) {

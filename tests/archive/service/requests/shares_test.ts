@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { runOnce } from "../../../../archive/agent/agent.ts";
+import { HeldFiles } from "../../../../archive/service/requests/held_files.ts";
+import { admitRequests } from "../../../../archive/service/requests/shares.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
 import { Rig } from "../../agent/rig.ts";
 import { BLOCK } from "../../model/disk.ts";
@@ -61,6 +63,63 @@ Deno.test("a waiting request begins when a hold ends, in whatever way", async ()
       const { online, obstacle } = await root.wait(next, 30_000);
       assert.deepEqual([online.files, obstacle], [3, null], way);
     });
+  }
+});
+
+Deno.test("a file that is rewritten while its request is queued is counted and held as it is then", async () => {
+  for (const cause of ["full share", "no agent"]) {
+    const { rig, root, ask, states } = await siteWith(), file = rig.file("x", SIZE);
+    const first = await ask(1, "abcde");
+    await ask(1, "x");
+    rig.disk.truncate(file.ino, 0);
+    if (cause === "full share") assert.equal(await states(), "done queued");
+    else rig.now += HOUR;
+    rig.disk.write(file.ino, 0, rig.bytes(3 * SIZE));
+    await root.cancel(first);
+    assert.match(await states(), / done$/);
+    await rig.release({ wait: true });
+    assert.ok(!file.isOffline(), cause);
+    await ask(1, "fgh");
+    assert.match(await states(), / done queued$/, cause);
+  }
+});
+
+Deno.test("a queued request that does not fit any more says so", async () => {
+  const { rig, root, ask, states } = await siteWith(), file = rig.file("x", SIZE);
+  await ask(1, "abc");
+  const grown = await ask(1, "dex"), other = await ask(1, "fghij");
+  assert.equal(await states(), "done queued queued");
+  rig.disk.write(file.ino, 0, rig.bytes(4 * SIZE));
+  rig.set({ requests: { ...rig.policy.requests, perUser: 0.4 } });
+  assert.equal(await states(), "done done queued");
+  assert.match((await root.states(grown))[2], /^x failed: the request does not fit any more/);
+  assert.match((await root.status(other)).obstacle!, /^the request does not fit any more/);
+});
+
+Deno.test("counting the shares again reads only the requests that have changed", async () => {
+  for (const way of ["release", "write"]) {
+    const { rig, root, files, ask, states } = await siteWith();
+    await ask(1, "abc");
+    const small = await ask(1, "de");
+    await ask(1, "f").then(states);
+    const archive = await rig.archive(), held = new HeldFiles(), read = new Set<number>();
+    const describe = (inos: readonly number[]) => {
+      for (const ino of inos) read.add(ino);
+      return archive.volume.describe(inos);
+    };
+    const count = async () => {
+      read.clear();
+      await archive.volume.sync();
+      const waiting = await admitRequests(
+        { ...archive, volume: { ...archive.volume, describe } },
+        held,
+      );
+      return [waiting.size, [..."abcdef"].filter((_, i) => read.has(files[i].ino)).join("")];
+    };
+    assert.deepEqual([await count(), await count()], [[1, "abcdef"], [1, ""]]);
+    if (way === "release") await root.cancel(small, ["d"]);
+    else rig.disk.write(files[3].ino, 0, rig.bytes(1));
+    assert.deepEqual(await count(), [0, way === "release" ? "ef" : "def"]);
   }
 });
 
