@@ -7,6 +7,7 @@
  *   free, it leaves them half of what can, apart from the reserve that the keeper has set.
  */
 
+import { SM_SIZE } from "../../../format/constants.ts";
 import { ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { restAfter, SHARE } from "../../base/pauses.ts";
@@ -109,6 +110,14 @@ async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null
   throw new FsError(ENOSPC, "the data device is full, and too little could be released");
 }
 
+/** Staging takes no more than this, since it fills the blocks that `fallocate` has reserved. */
+async function bytesWithoutBlocks({ volume }: Agent, ino: number): Promise<number> {
+  const [info] = await volume.measure([ino]);
+  if (info instanceof FsError || info.allocation.unwritten === 0) return Infinity;
+  const { written, unwritten } = info.allocation;
+  return Math.max(0, Math.ceil(info.size / SM_SIZE) * SM_SIZE - written - unwritten);
+}
+
 /**
  * Room for all that a file lacks. Where other files of this process are in the way, it waits for them,
  * and then asks `bytesNow`. Throws `NoRoomError`.
@@ -121,13 +130,19 @@ export async function roomFor(
 ): Promise<Room> {
   const { staging } = agent;
   const fitting = () => spareRoomFor(agent, ino, bytes);
-  const inTurn = async () => {
+  const inTurn = async (): Promise<Room | Promise<void>[]> => {
     const ready = fitting();
     if (ready !== null) return ready;
     const others = [...staging.all].map(({ ended }) => ended);
     staging.making = ino;
     const refusal = await makeRoom(agent, bytes).finally(() => staging.making = null);
     if (refusal === null) return claim(agent, ino, bytes);
+    // Only now, since a large piece without a table needs room for its scratch file in any case.
+    const unreserved = await bytesWithoutBlocks(agent, ino);
+    if (unreserved < bytes) {
+      bytes = unreserved;
+      return await inTurn();
+    }
     if (refusal.isForEver) throw refusal;
     if (others.length > 0) return others;
     staging.refusedAt = agent.clock.now();

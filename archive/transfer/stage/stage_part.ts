@@ -108,9 +108,13 @@ export async function stagePart(
 async function bytesToClaim(agent: Agent, file: Subject, part: Part): Promise<number> {
   const { info } = file, online = info.onlineBlocks * SM_SIZE;
   if (online === 0) return part.bytes;
+  const ample = Math.max(part.bytes, Math.min(bytesLacking(info), 2 * part.bytes + online));
+  if (await isKeptOnline(agent, file)) return ample;
+  // Asking for writers waits for every node, and changes nothing while that much is free anyway.
+  const { free } = await agent.volume.dataSpace();
+  if (2 * ample <= free - agent.staging.pendingBytes) return part.bytes;
   // Only its own reader can take parts from a file that is open for writing.
-  if (!await isKeptOnline(agent, file) && !await isOpenForWriting(agent, file)) return part.bytes;
-  return Math.max(part.bytes, Math.min(bytesLacking(info), 2 * part.bytes + online));
+  return await isOpenForWriting(agent, file) ? ample : part.bytes;
 }
 
 /** Where other files cannot make the room, the rest of this file does. */

@@ -321,6 +321,12 @@ Deno.test("a program that only reads the files which it has open for writing nev
   }
 });
 
+Deno.test("a reader waits for no other node while the device has room", async () => {
+  const { rig, file } = await released();
+  rig.step = (what) => assert.notEqual(what, "openForWriting");
+  await rig.whileServing(async () => assert.equal(await readAll(rig, file), 0));
+});
+
 Deno.test("a partly offline file that is open for writing leaves room for others, and keeps its reservation", async () => {
   const { rig, file } = await released(["a"]), { disk } = rig;
   disk.writers.add(new Set([file.ino]));
