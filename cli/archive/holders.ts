@@ -50,6 +50,10 @@ const kindJson = (holding: Holding) => ({
   owners: holding.owners.map((owner) => ({ user: accountName("user", owner.uid), ...owner })),
 });
 
+export const unknownHolders = (problem: string): ShownHolders => (
+  { rows: [["  held by", `unknown: ${problem}`]], json: () => ({ problem }) }
+);
+
 /** Unless it `isAsked` for, only while the device is above its watermark, and only if that is cheap. */
 export async function shownHolders(
   archive: Archive,
@@ -65,10 +69,7 @@ export async function shownHolders(
   const status = isAsked
     ? await spaceStatus(archive)
     : await spaceStatus(archive, { ifCheap: true }).catch(survivable);
-  if (status instanceof FsError) {
-    const problem = status.message;
-    return { rows: [["  held by", `unknown: ${problem}`]], json: () => ({ problem }) };
-  }
+  if (status instanceof FsError) return unknownHolders(status.message);
   const { kinds, otherBytes, isPartial } = status;
   const lines = [...kinds.map(kindLine), line(otherBytes, "other")];
   if (isPartial) lines.push("more may be pinned or not copied yet: too many files wait");

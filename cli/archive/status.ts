@@ -5,7 +5,7 @@ import {
   archiveStatus,
   type FileStatus,
 } from "../../archive/service/status/status.ts";
-import { LEVELS, verdictOf } from "../../archive/service/status/verdict.ts";
+import { type ArchiveVerdict, LEVELS, verdictOf } from "../../archive/service/status/verdict.ts";
 import type { ImportStatus, Need } from "../../archive/transfer/import/status.ts";
 import type { MediumStatus, VerifyRound } from "../../archive/stored/copies/health.ts";
 import type { LockStatus } from "../../archive/upkeep/reclaim/locks.ts";
@@ -16,12 +16,13 @@ import { agentRows } from "./agents.ts";
 import { envForLooking } from "../../archive/host/config_in_force.ts";
 import type { HostEnv } from "../../archive/host/env.ts";
 import { fileLines, safetyRows } from "./file_lines.ts";
-import { type ShownHolders, shownHolders } from "./holders.ts";
+import { type ShownHolders, shownHolders, unknownHolders } from "./holders.ts";
 import { shownPath } from "../../archive/host/paths.ts";
 import { pinJson, pinText } from "./pin.ts";
 import { amountText, counted, durationText, timeText } from "./progress.ts";
 import { failureText, rehearsalJson, rehearsalText } from "./rehearsals.ts";
 import { statusesOf } from "../../archive/host/client/root_file_status.ts";
+import { SILENT, SILENT_REASON, unlessLate, unlessSilent } from "./silence.ts";
 import { localTime } from "./times.ts";
 import type { Report } from "./report.ts";
 import { writersJson, writersText } from "./writers.ts";
@@ -158,6 +159,7 @@ function printArchive(
   env: HostEnv,
   status: ArchiveStatus,
   holders: ShownHolders,
+  { level, reasons }: ArchiveVerdict,
 ): void {
   const named = (path: string) => jsonText("path", shownPath(env, path));
   const failures = status.failures.map((failure) => ({ ...failure, ...named(failure.path) }));
@@ -168,7 +170,7 @@ function printArchive(
   };
   const offline = { ...status.offline, named: status.offline.named.map(named) };
   const damaged = { ...status.damaged, named: status.damaged.named.map(named) };
-  const waiters = status.waiters.map(named), { level, reasons } = verdictOf(status);
+  const waiters = status.waiters.map(named);
   const problems = reasons.map(({ text }) => text);
   report.result(
     {
@@ -220,16 +222,35 @@ function printFile(report: Report, env: HostEnv, file: FileStatus): void {
   report.result(json, ...lines);
 }
 
+function giveUp(report: Report): never {
+  report.problem("the volume or one of its nodes does not answer: run `scoutfs status`");
+  Deno.exit();
+}
+
+async function showArchive(report: Report, showsSpace: boolean): Promise<void> {
+  const found = await unlessLate(envForLooking(report));
+  await using env = found === SILENT ? giveUp(report) : found;
+  const opened = openArchive(env);
+  const reading = opened.then((archive) => archiveStatus(archive, Deno.hostname()));
+  const status = await unlessSilent(env.volume, reading);
+  if (status === SILENT) giveUp(report);
+  const verdict = verdictOf(status);
+  const holders = await unlessSilent(env.volume, shownHolders(await opened, status, showsSpace));
+  if (holders !== SILENT) return printArchive(report, env, status, holders, verdict);
+  printArchive(report, env, status, unknownHolders("a node does not answer"), {
+    level: verdict.level === "ok" ? SILENT_REASON.level : verdict.level,
+    reasons: [...verdict.reasons, SILENT_REASON],
+  });
+  Deno.exit();
+}
+
 export async function status(
   report: Report,
   paths: readonly string[],
   { space = false } = {},
 ): Promise<void> {
+  if (paths.length === 0) return await showArchive(report, space);
   await using env = await envForLooking(report);
   const archive = await openArchive(env);
-  if (paths.length === 0) {
-    const status = await archiveStatus(archive, Deno.hostname());
-    return printArchive(report, env, status, await shownHolders(archive, status, space));
-  }
   for await (const file of statusesOf(report, env, archive, paths)) printFile(report, env, file);
 }
