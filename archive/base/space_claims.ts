@@ -23,8 +23,10 @@ export class SpaceClaims {
   lookedAt = 0;
   /** Bytes that were left to writers when room was made last. */
   kept = 0;
+  /** Bytes that held files leave to readers. */
+  readersRoom = 0;
   /** The most that fitted at the last refusal, and until when that is believed. */
-  refusal = { most: Infinity, from: 0, until: 0 };
+  refusal = { most: Infinity, mostHeld: Infinity, from: 0, until: 0 };
 
   /** The largest staging that lately had to be put off for lack of room. */
   lack = { bytes: 0, at: 0 };

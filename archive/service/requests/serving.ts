@@ -249,7 +249,7 @@ export class Serving {
     const payer = uid === 0 || hold.endsWith(PAID)
       ? undefined
       : { uid, notePaid: () => agent.change({ ino, set: [[this.#hold, hold + PAID]] }) };
-    const demand = { user: uid, signal, payer, isPatient: this.record.head.keepMs > 0 };
+    const demand = { user: uid, signal, payer, isHeld: this.record.head.keepMs > 0 };
     const staged = await this.stager.stage(agent, file, copies, demand);
     const { result, reason } = staged;
     tell(staged);

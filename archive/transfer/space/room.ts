@@ -5,6 +5,7 @@
  * - Nothing is fetched or released for a file, or for a part of one, unless all of that can fit.
  * - Staging leaves writers their share of the device (`writersRoom`). Where so much cannot be made
  *   free, it leaves them half of what can, apart from the reserve that the keeper has set.
+ * - Files that a request goes on holding leave the reserve to readers, who would otherwise wait for days.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
@@ -13,7 +14,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { restAfter, SHARE } from "../../base/pauses.ts";
 import type { Agent } from "../agent.ts";
 import { FOREVER } from "../../stored/state/queues.ts";
-import { releasableBytes, releaseOldest, writersRoom } from "./release.ts";
+import { releasableBytes, releaseOldest, stagingReserve, writersRoom } from "./release.ts";
 import type { SpaceClaim } from "../../base/space_claims.ts";
 import { freshReports, readSpaceState } from "../../stored/state/space.ts";
 
@@ -37,6 +38,10 @@ export type Room = Pick<SpaceClaim, "bytes"> & Disposable;
 
 const spareOf = (total: number): number => Math.min(SPARE_BYTES, total / 8);
 const keptOf = (available: number, wanted: number): number => Math.min(wanted, available / 2);
+
+/** A request that the shares allow must fit into an empty device. */
+const readersRoom = ({ policy: { release, requests } }: Agent, total: number): number =>
+  Math.min(stagingReserve(release.above, total), (1 - requests.total) * total);
 
 /** What is not used of it goes back to the budget. */
 function claim({ staging }: Agent, ino: number, bytes: number): Room {
@@ -77,10 +82,11 @@ async function freeSpace({ volume, staging }: Agent) {
 }
 
 /** Raises the budget to `bytes`, or returns why they cannot fit. ENOSPC: they may fit later. */
-async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null> {
+async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<NoRoomError | null> {
   const { staging, clock } = agent, { refusal } = staging, from = clock.now();
-  if (bytes > refusal.most && from >= refusal.from && from < refusal.until) {
-    return new NoRoomError(bytes, refusal.most);
+  const fitted = isHeld ? refusal.mostHeld : refusal.most;
+  if (bytes > fitted && from >= refusal.from && from < refusal.until) {
+    return new NoRoomError(bytes, fitted);
   }
   let { total, free } = await freeSpace(agent);
   const wanted = writersRoom(agent.policy.release.above, total);
@@ -90,12 +96,15 @@ async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null
   // A file that could never fit beside the writers' share must still be readable.
   const shared = bytes > total - wanted ? available - bytes : available;
   const reserve = lack <= 0 ? 0 : (await readSpaceState(agent)).forecast?.reserve ?? 0;
-  const kept = Math.max(0, keptOf(shared - reserve, wanted)), most = available - kept;
-  if (bytes > most) {
+  staging.readersRoom = readersRoom(agent, total);
+  const most = available - Math.max(0, keptOf(shared - reserve, wanted));
+  const mostHeld = Math.min(most, available - staging.readersRoom);
+  const fitting = isHeld ? mostHeld : most, kept = available - fitting;
+  if (bytes > fitting) {
     // Finding that a file does not fit reads the whole queue.
     const until = clock.now() + restAfter(clock.now() - from, SHARE.estimate);
-    if (staging.all.size === 0) staging.refusal = { most, from, until };
-    return new NoRoomError(bytes, most);
+    if (staging.all.size === 0) staging.refusal = { most, mostHeld, from, until };
+    return new NoRoomError(bytes, fitting);
   }
   if (bytes + kept > free) {
     await releaseOldest(agent, bytes + kept + spareOf(total) - free, FOREVER);
@@ -127,15 +136,18 @@ export async function roomFor(
   ino: number,
   bytes: number,
   bytesNow: () => Promise<number>,
+  isHeld = false,
 ): Promise<Room> {
   const { staging } = agent;
-  const fitting = () => spareRoomFor(agent, ino, bytes);
+  const takesReadersRoom = () =>
+    bytes > Math.max(0, staging.budget + staging.kept - staging.readersRoom);
+  const fitting = () => isHeld && takesReadersRoom() ? null : spareRoomFor(agent, ino, bytes);
   const inTurn = async (): Promise<Room | Promise<void>[]> => {
     const ready = fitting();
     if (ready !== null) return ready;
     const others = [...staging.all].map(({ ended }) => ended);
     staging.making = ino;
-    const refusal = await makeRoom(agent, bytes).finally(() => staging.making = null);
+    const refusal = await makeRoom(agent, bytes, isHeld).finally(() => staging.making = null);
     if (refusal === null) return claim(agent, ino, bytes);
     // Only now, since a large piece without a table needs room for its scratch file in any case.
     const unreserved = await bytesWithoutBlocks(agent, ino);

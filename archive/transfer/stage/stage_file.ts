@@ -78,6 +78,8 @@ export interface StageOptions {
   readonly range?: Range;
   /** Of a caller that has made the room, after `copyFirst`. */
   readonly room?: Room;
+  /** A request will keep the file online. */
+  readonly isHeld?: boolean;
 }
 
 type Count = (bytes: number) => void;
@@ -98,7 +100,7 @@ export async function stageFile(
   if (!options.room) await copyFirst(agent, info);
   using own = options.room
     ? null
-    : await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow);
+    : await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow, options.isHeld);
   const room = options.room ?? own!, job = new Job(agent, file, current, copies, room, options);
   try {
     await (origin === null ? job.fromPacks(stamp!) : job.fromSource(origin));

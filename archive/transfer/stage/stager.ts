@@ -30,8 +30,8 @@ export interface Payer {
 
 export interface Demand extends Pick<Claimant, "user" | "signal"> {
   readonly payer?: Payer | undefined;
-  /** Nobody is there to ask again, so a lack of room that may pass is no failure. */
-  readonly isPatient?: boolean;
+  /** Its request goes on holding the file. Nobody would ask again, so it waits for room that may come. */
+  readonly isHeld?: boolean;
 }
 
 export class Stager {
@@ -85,7 +85,7 @@ export class Stager {
     agent: Agent,
     file: Subject,
     copies: Copies,
-    { user, signal, isPatient = false }: Demand,
+    { user, signal, isHeld = false }: Demand,
     count: (bytes: number) => void = () => {},
   ): Promise<Outcome> {
     const onData = (bytes: number) => {
@@ -96,10 +96,10 @@ export class Stager {
       { user, isWaiter: false, ...signal && { signal } },
       file.info.offlineBlocks * SM_SIZE,
       (via) =>
-        stageFile(agent, file, copies, { via, onData })
+        stageFile(agent, file, copies, { via, onData, isHeld })
           .catch((e) => thawFile(copies, file.info, e)),
     );
     const mayPass = failure instanceof NoRoomError && !failure.isForEver;
-    return await outcomeOfStaging(agent, file, failure, isPatient && mayPass);
+    return await outcomeOfStaging(agent, file, failure, isHeld && mayPass);
   }
 }

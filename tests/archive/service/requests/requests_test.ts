@@ -262,6 +262,21 @@ Deno.test("a request with a hold waits for room, and one without fails", async (
   file.reads();
 });
 
+Deno.test("a request that waits for room leaves the reserve to readers", async () => {
+  const { rig, files, user } = await released(["r", "s", ...names("d", 20)], {}, BLOCK);
+  rig.set({ rules: [rule("scratch", []), rule("", ["a"])] });
+  rig.file("scratch", 30 * BLOCK);
+  rig.disk.capacity = 45 * BLOCK;
+  const id = await user.ask(["d"]);
+  await rig.whileRunning(async () => {
+    for (const file of files.slice(0, 2)) {
+      await rig.sleep(35_000);
+      assert.equal((await user.status(id)).online.files, 12);
+      assert.equal(await readAll(rig, file), 0);
+    }
+  });
+});
+
 Deno.test("all thaws are ordered at once, and charged once however many agents come and go", async () => {
   const rig = await Rig.make(["a"], {
     packBytes: SIZE,
