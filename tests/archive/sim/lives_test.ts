@@ -11,7 +11,7 @@ Deno.test(`${LIVES} lives: every offline file reads right, every point restores`
   let excused = 0;
   // Each change of the agent's calls deals the events out anew, and the rarest may need further lives.
   const isTooFew = (lives: number) =>
-    LIVES >= 20 && lives < Math.max(40, 1.5 * LIVES) &&
+    LIVES >= 20 && lives < Math.max(80, 1.5 * LIVES) &&
     Object.values(tally).some((count) => count <= LIVES / 2);
   for (let seed = FIRST; seed < FIRST + LIVES || isTooFew(seed - FIRST); seed++) {
     const life = new Life(seed, tally);
