@@ -27,7 +27,7 @@ import {
   GREETING_FLAG_TRIM,
 } from "../../format/wire.ts";
 import type { Ipv4Addr, Reactor, TimerId } from "../../fs/io/env.ts";
-import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import { DeviceError, errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { Connection } from "../connection.ts";
 import { FarewellWorker } from "./farewell.ts";
@@ -279,7 +279,12 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         addr.setIpv4(socket.stream.peer.addr, socket.stream.peer.port);
         await store.insertMountedClient(g.rid, addr, g.quorum);
       } catch (e) {
-        return this.#refuse(socket, id, errnoOf(e), e instanceof Error ? e.message : String(e));
+        return this.#refuse(
+          socket,
+          id,
+          errnoForClient(e),
+          e instanceof Error ? e.message : String(e),
+        );
       }
     } else if (!g.farewell && !store.isMountedClient(g.rid)) {
       return this.#refuse(socket, id, EINVAL, "its mount was reclaimed"); // cluster H10
@@ -498,7 +503,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         const isNoWork = cmd === CMD_GET_LOG_MERGE && errnoOf(e) === ENOENT;
         const isLeftToNext = this.#stopping && errnoOf(e) === ENOLINK;
         if (!isNoWork && !isLeftToNext) this.#env.log(why);
-        if (connection.alive) connection.respond(cmd, id, errnoOf(e), null);
+        if (connection.alive) connection.respond(cmd, id, errnoForClient(e), null);
         if (!(e instanceof FsError)) this.#env.fatal(e);
       },
     );
@@ -637,3 +642,8 @@ export class ServerTerm implements ClientEvents, SocketEvents {
 }
 
 const addrText = (a: Ipv4Addr): string => `${ipv4Text(a.addr)}:${a.port}`;
+
+/** The wire would turn a device's EPERM or EROFS into EINVAL, which blames the request. */
+function errnoForClient(e: unknown): number {
+  return e instanceof DeviceError ? EIO : errnoOf(e);
+}

@@ -5,9 +5,10 @@
 
 import assert from "node:assert/strict";
 import { QUORUM_EVENT_ELECT, QUORUM_EVENT_STOP } from "../../format/constants.ts";
-import { ENOSPC } from "../../format/errno.ts";
+import { EIO, ENOSPC, EPERM } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
 import {
+  CMD_ALLOC_INODES,
   CMD_GET_LOG_TREES,
   CMD_GET_ROOTS,
   CMD_OPEN_INO_MAP,
@@ -16,7 +17,7 @@ import {
 } from "../../format/wire.ts";
 import { QUORUM_MSG_HEARTBEAT, QuorumMessage } from "../../format/quorum.ts";
 import { SmallBlocks } from "../../net/quorum/blocks.ts";
-import { FsError } from "../../fs/io/errors.ts";
+import { DeviceError, FsError } from "../../fs/io/errors.ts";
 import type { ServerStore } from "../../net/store/store.ts";
 import { FSID, SimCluster, type SimNode, slotAddr } from "../helpers/sim_cluster.ts";
 
@@ -484,4 +485,18 @@ Deno.test("a server of another process is only told what is flushed; the own one
   await complete(c, b.client.request(CMD_GET_LOG_TREES, EMPTY), "log trees");
   assert.equal(b.client.ownServer, true);
   await complete(c, b.unmount(), "unmounted");
+});
+
+Deno.test("a leader's device that refuses writes is an I/O error to its clients", async () => {
+  const c = new SimCluster(14, { slots: 1 }), a = c.node(0);
+  await mounted(c, a, 5_000);
+  const store = a.store as ServerStore;
+  store.insertMountedClient = store.request = (): Promise<never> =>
+    Promise.reject(new DeviceError("meta", "read-only", EPERM));
+  const refused = assert.rejects(a.client.request(CMD_ALLOC_INODES, new Uint8Array(8)), {
+    errno: EIO,
+  });
+  c.node(null);
+  await Promise.all([c.world.run(2_000), refused]);
+  assert.match(c.log.join(), /it refuses us: Input\/output error/);
 });
