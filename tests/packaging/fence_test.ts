@@ -93,6 +93,14 @@ Deno.test("ipmi: options are passed on, and a lost order is repeated", async () 
   }
 });
 
+Deno.test("ipmi: an accepted order is repeated if the power is never seen off", async () => {
+  const bmc = `case $* in *off) { ${
+    inTurn("on", "off")
+  }; } >power;; *) echo Chassis Power is $(cat power);; esac`;
+  const { code, calls } = await fence("ipmi", bmc, { seconds: 100 });
+  assert.deepEqual([code, calls.match(/power off/g)!.length], [0, 2]);
+});
+
 Deno.test("ipmi: a lost order is not repeated once the request is withdrawn", async () => {
   const bmc = `case $* in *off) kill $(cat pid); exit 1;; *) echo Chassis Power is on;; esac`;
   const { code, calls } = await fence("ipmi", bmc, { args: ["--restart"], seconds: 4 });
