@@ -34,7 +34,7 @@ export const command: CommandSpec = {
       .option("-o, --options <OPTIONS>", "further mount options", collect)
       .option("--name <NAME>", "of the unit scoutfs@NAME (default: the mount point's last name)")
       .option("-n, --dry-run", "check, show what would be done, and change nothing")
-      .option("-f, --force", "replace files that differ; never the cluster key")
+      .option("-f, --force", "replace differing files, never the key; go on if the leader is down")
       .option("--check", "only examine the volumes that this host is set up for")
       .action(async (meta, data, mountpoint, { check, ...options }) => {
         if (check) {
@@ -46,7 +46,10 @@ export const command: CommandSpec = {
           throw new UsageError("must provide both devices, a mount point, --address and --fence");
         }
         const plan = planOf({ ...options, meta, data, mountpoint, address, fence });
-        const findings = await withPlannedFiles(plan, (dir) => examine(plan.volume, dir));
+        const findings = await withPlannedFiles(
+          plan,
+          (dir) => examine(plan.volume, dir, options.force),
+        );
         const failed = findings.find(({ level }) => level === "error");
         if (failed) throw new FsError(EINVAL, `${failed.text}; nothing was changed`);
         [...findings, clockFinding()].forEach(show);

@@ -15,10 +15,12 @@ import { FsError } from "../../fs/io/errors.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { failureText, type FenceCommand, FenceRunner } from "../../net/fencing/command.ts";
 import { type FailedCheck, failedFenceChecks, recordFenceChecks } from "../mount/fence_checks.ts";
+import { CONFIG_DIR } from "../setup/definitions.ts";
 import { type Found, gather, localMounts, mountsOfHost } from "../status/gather.ts";
 import { statusOf } from "../status/verdict.ts";
 import { printLine } from "../terminal/output.ts";
 import { daemonRuns, NO_DAEMON } from "./daemon_process.ts";
+import { hostTableOf, sharedSwitch } from "./host_table.ts";
 
 export function whyNotRunnable(run: string): string | null {
   try {
@@ -113,13 +115,16 @@ async function checkVolume(
     ? `is not checked: there is no ${command.run}.check`
     : "passes the check";
   const lacksDaemon = !mount.fencing?.command && !mount.fencing?.disks && !daemonRuns();
+  const dir = Deno.env.get("SCOUTFS_FENCE_DIR") || CONFIG_DIR;
+  const slotAddresses = facts.census.slots.map(({ addr }) => ipv4Text(addr.addr));
   for (const node of others) {
     const [address] = node.address.split(":"),
       why = command instanceof FsError
         ? command.message
         : lacksDaemon
         ? NO_DAEMON
-        : await checkNode(command, node.rid!, address, facts.census.mounts);
+        : await checkNode(command, node.rid!, address, facts.census.mounts) ??
+          sharedSwitch(hostTableOf(command.run, dir), slotAddresses, address);
     say(`fencing ${address} ${why === null ? passed : `would fail: ${why}`}`);
     if (why !== null) failed.push({ address, why });
   }

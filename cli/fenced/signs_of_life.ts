@@ -13,7 +13,7 @@ import type { Census } from "../../net/census.ts";
 import { NO_KEYS } from "../../net/keys/keyring.ts";
 import { readKeys } from "../mount/key_file.ts";
 import { withNetwork } from "../mount/network.ts";
-import { censusOf, type Found, reportsOf } from "../status/gather.ts";
+import { censusOf, type Found, reportsOf, sourceOf } from "../status/gather.ts";
 import { printError } from "../terminal/output.ts";
 
 const CONNECT_MS = 3_000;
@@ -58,7 +58,8 @@ async function signInCluster(
   suspect: Suspect,
 ): Promise<string | null> {
   const keys = await readKeys(mount.clusterKey ?? "", BigInt(`0x${mount.fsid}`));
-  for (const [i, report] of (await reportsOf(mount, slots, keys)).entries()) {
+  const reports = await reportsOf(mount, slots, keys, sourceOf(mount, slots));
+  for (const [i, report] of reports.entries()) {
     if (report === null) continue;
     if (suspect.addrs.includes(slots[i].addr.addr)) return "its mount answers";
     const isMissed = (rid: bigint) =>

@@ -1,31 +1,29 @@
 /** What `scoutfs setup` can examine from one host, without changing anything. */
 
-import { basename, dirname } from "node:path";
 import { ipv4Text } from "../../format/block.ts";
 import { ridText } from "../../format/mount_name.ts";
 import { type MountOptions, parseMountOptions } from "../../fs/engine/options.ts";
 import type { Ipv4Addr } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { parseIpv4 } from "../../fs/io/networks.ts";
 import { closeFd } from "../../fs/sys/libc.ts";
-import { exists } from "../../fs/sys/paths.ts";
+import { exists, realPath } from "../../fs/sys/paths.ts";
 import { formatAddr, listenSocket, udpSocket } from "../../fs/sys/sockets.ts";
+import type { FenceCommand } from "../../net/fencing/command.ts";
 import { type ClusterKey, fingerprintOf } from "../../net/keys/keyring.ts";
 import { checkFencing, checkOf, whyNotRunnable } from "../fenced/check.ts";
 import { daemonRuns, NO_DAEMON } from "../fenced/daemon_process.ts";
+import { fenceFilesOf, hostTableOf, sharedSwitch } from "../fenced/host_table.ts";
 import { readKeys } from "../mount/key_file.ts";
 import { withNetwork } from "../mount/network.ts";
 import { statusByChild } from "../status/child.ts";
-import { reportsOf } from "../status/gather.ts";
+import { type Found, reportsOf } from "../status/gather.ts";
 import {
   type Cluster,
   clusterOn,
   CONFIG_DIR,
   type Definition,
   runningMount,
-  textOf,
 } from "./definitions.ts";
-import { FENCE_FILES, FENCE_HOME } from "./plan.ts";
 import { ask, isEnabled } from "./systemd.ts";
 
 const CONNECT_MS = 5_000;
@@ -41,7 +39,11 @@ const warning = (text: string): Finding => ({ level: "warning", text });
 const error = (text: string): Finding => ({ level: "error", text });
 
 /** Devices, key, ports and fencing. `dir` stands for CONFIG_DIR. What a mount would refuse ends the list. */
-export async function examine(volume: Definition, dir = CONFIG_DIR): Promise<Finding[]> {
+export async function examine(
+  volume: Definition,
+  dir = CONFIG_DIR,
+  force = false,
+): Promise<Finding[]> {
   const found: Finding[] = [];
   try {
     const options = parseMountOptions(volume.options),
@@ -55,10 +57,18 @@ export async function examine(volume: Definition, dir = CONFIG_DIR): Promise<Fin
     );
     const own = options.serverAddr ??
       cluster.slots.find(({ slot }) => slot === options.quorumSlotNr)?.addr;
-    // Of a running mount, its status says more.
-    if (runningMount(volume) === undefined) {
+    const running = runningMount(volume);
+    if (running === undefined) {
       if (own !== undefined) found.push(ownPort(own, cluster));
-      found.push(...await leaderPort(own, cluster, keys));
+      found.push(...await leaderPort(own, cluster, keys, force));
+    } else {
+      // The mount holds its port, and its status says more. But the next mount needs this address.
+      if (own !== undefined) {
+        closeFd(udpSocket({ ...own, port: 0 }));
+        const slot = slotFinding(own, cluster);
+        if (slot?.level === "error") found.push(slot);
+      }
+      found.push(...unusedSettings(running, options, cluster));
     }
     if (own !== undefined) found.push(...await fencing(options, ipv4Text(own.addr), cluster, dir));
   } catch (e) {
@@ -68,32 +78,75 @@ export async function examine(volume: Definition, dir = CONFIG_DIR): Promise<Fin
   return found.map(({ level, text }) => ({ level, text: text.replaceAll(dir, CONFIG_DIR) }));
 }
 
-function ownPort(own: Ipv4Addr, { slots, openSlots }: Cluster): Finding {
-  const at = formatAddr(own), members = slots.map(({ addr }) => formatAddr(addr));
+/** The other checks are of the files, and say nothing of a mount that was started with other settings. */
+function unusedSettings(
+  { fsid, fencing, clusterKey }: Found,
+  options: MountOptions,
+  cluster: Cluster,
+): Finding[] {
+  const { run, args } = fencing?.command ?? { run: "", args: options.fenceRunArgs };
+  const isSameFile = (a: string, b: string) => a === b || realPath(a) === realPath(b);
+  const fencesAlike = fencing === undefined ||
+    (fencing.disks !== null) === (options.fence === "scsi") &&
+      isSameFile(run, options.fenceRun) && args.join(" ") === options.fenceRunArgs.join(" ");
+  return [
+    ...fsid === ridText(cluster.fsid) ? [] : ["volume"],
+    ...clusterKey === undefined || isSameFile(clusterKey, options.clusterKey) ? [] : ["key file"],
+    ...fencesAlike ? [] : ["way of fencing"],
+  ].map((what) =>
+    warning(`the running mount has another ${what} than these settings, until it is restarted`)
+  );
+}
+
+function ownPort(own: Ipv4Addr, cluster: Cluster): Finding {
   for (const open of [udpSocket, listenSocket]) closeFd(open(own));
-  if (openSlots > 0 || members.includes(at)) return ok(`this host can listen at ${at}`);
+  return slotFinding(own, cluster) ?? ok(`this host can listen at ${formatAddr(own)}`);
+}
+
+const isLoopback = (addr: number): boolean => addr >>> 24 === 127;
+
+/** Null if the address has a slot, or can take one. */
+function slotFinding(own: Ipv4Addr, { slots, openSlots }: Cluster): Finding | null {
+  const at = formatAddr(own), members = slots.map(({ addr }) => formatAddr(addr));
+  if (members.includes(at)) return null;
+  if (openSlots > 0) {
+    // Debian gives a host's own name 127.0.1.1, and a slot keeps the address that has taken it.
+    return isLoopback(own.addr) && slots.length + openSlots > 1
+      ? error(`${ipv4Text(own.addr)} is a loopback address, which no other host can reach`)
+      : null;
+  }
   const text = `the volume's quorum slots are for ${members.join(", ")}, and none for ${at}`;
-  const isMistaken = slots.some(({ addr: { addr } }) => addr === own.addr || addr >>> 24 === 127);
+  const isMistaken = slots.some(({ addr: { addr } }) => addr === own.addr || isLoopback(addr));
   return isMistaken ? error(text) : warning(`${text}: this host mounts as a client`);
 }
 
 async function leaderPort(
   own: Ipv4Addr | undefined,
-  { leader, fsid }: Cluster,
+  { leader, fsid, slots, openSlots }: Cluster,
   keys: readonly ClusterKey[],
+  force: boolean,
 ): Promise<Finding[]> {
   if (leader === null || leader.addr.addr === own?.addr) return [];
   const name = `the leader at ${formatAddr(leader.addr)}`;
-  const [report] = await reportsOf({ fsid: ridText(fsid) }, [leader], keys);
-  if (report === null) {
-    return [
-      error(`${name} does not answer by UDP: it has another key or is down, or its port is closed`),
-    ];
+  const others = slots.filter(({ addr }) => addr.addr !== own?.addr);
+  const source = openSlots > 0 || others.length < slots.length ? own?.addr ?? null : null;
+  const answers = async (members: readonly { slot: number; addr: Ipv4Addr }[]) =>
+    (await reportsOf({ fsid: ridText(fsid) }, members, keys, source)).some((report) =>
+      report !== null
+    );
+  if (!await answers([leader])) {
+    const silence = `${name} does not answer by UDP`;
+    if (!await answers(others)) {
+      return [error(`${silence}: it has another key or is down, or its port is closed`)];
+    }
+    // The key is right, and the members may need this host's vote to replace a dead leader.
+    const text = `${silence}, though another member does`;
+    return [force ? warning(text) : error(`${text}: open its port, or add --force if it is down`)];
   }
   // Only now is it known to be no server of the reference, which would fence us for this (cluster H1).
   await withNetwork(keys, async (network) => {
     (await network.connectTcp(leader.addr, CONNECT_MS, { keepaliveMs: CONNECT_MS })).close();
-  });
+  }, source);
   return [ok(`${name} accepts this host by UDP and TCP`)];
 }
 
@@ -105,19 +158,29 @@ async function fencing(
 ): Promise<Finding[]> {
   const { fenceRun: run, fenceRunArgs: args } = options;
   if (run === "") return [fencingWithoutCommand(options, cluster)];
-  const files = dirname(run) === FENCE_HOME ? FENCE_FILES.get(basename(run)) ?? [] : [];
-  const missing = files.find((file) => !exists(`${dir}/${file}`)), why = whyNotRunnable(run);
+  const missing = fenceFilesOf(run).find((file) => !exists(`${dir}/${file}`)),
+    why = whyNotRunnable(run);
   if (why !== null) return [error(why)];
   if (missing !== undefined) return [error(`${run} needs ${dir}/${missing}`)];
-  const known = [own, ...cluster.slots.map(({ addr }) => ipv4Text(addr.addr))];
-  const listed = files.length === 0
-    ? known
-    : textOf(`${dir}/${files[0]}`)!.split("\n").map((line) => line.trim().split(/\s/)[0]).filter((
-      ip,
-    ) => parseIpv4(ip) !== null);
-  const unlisted = known.find((ip) => !listed.includes(ip)),
-    others = listed.filter((ip) => ip !== own);
-  if (unlisted !== undefined) return [error(`${dir}/${files[0]} has no line for ${unlisted}`)];
+  const members = [own, ...cluster.slots.map(({ addr }) => ipv4Text(addr.addr))];
+  const mounted = cluster.mounts.filter(({ rid }) => !cluster.ended.has(rid)).map(({ addr }) =>
+    ipv4Text(addr)
+  );
+  const known = new Set([...members, ...mounted]), table = hostTableOf(run, dir);
+  const shared = members.map((ip) => sharedSwitch(table, members, ip)).find((why) => why !== null);
+  if (shared !== undefined) return [error(shared)];
+  const unlisted = table === null ? [] : [...known].filter((ip) => !table.switches.has(ip))
+    .map((ip) => (members.includes(ip) ? error : warning)(`${table.path} has no line for ${ip}`));
+  if (unlisted.some(({ level }) => level === "error")) return unlisted;
+  const others = [...table?.switches.keys() ?? known].filter((ip) => ip !== own);
+  return [...unlisted, ...await fenceChecks({ run, args }, others, dir)];
+}
+
+async function fenceChecks(
+  { run, args }: FenceCommand,
+  others: readonly string[],
+  dir: string,
+): Promise<Finding[]> {
   if (checkOf(run) === undefined || others.length === 0) {
     return [ok(`${run} is executable; only fenced --test shows whether it works`)];
   }

@@ -9,6 +9,7 @@ import { mountAt } from "../../fs/sys/mount_table.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { mayRun } from "../../net/quorum/blocks.ts";
 import { votesNeeded } from "../../net/quorum/election.ts";
+import { FENCE_FILES, FENCE_HOME } from "../fenced/host_table.ts";
 import { checkNotCovered } from "../mount/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { devicePath } from "../terminal/device_tags.ts";
@@ -24,13 +25,6 @@ import {
 } from "./definitions.ts";
 import { propertyOf } from "./systemd.ts";
 
-export const FENCE_HOME = "/usr/lib/scoutfs/packaging/fence";
-/** Our commands, and the files that each needs in CONFIG_DIR. The first is its table of hosts. */
-export const FENCE_FILES: ReadonlyMap<string, readonly string[]> = new Map([
-  ["ipmi", ["bmc", "bmc.password"]],
-  ["pdu", ["plugs", "pdu.conf"]],
-  ["aws", []],
-]);
 const KEY_FILE = "cluster.key";
 
 export interface Arguments {

@@ -1,5 +1,6 @@
 /** What `scoutfs status` knows: from this host's records, the metadata device, and the leader. */
 
+import { QUORUM_EVENT_BEGIN } from "../../format/constants.ts";
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { parseIpv4 } from "../../fs/io/networks.ts";
@@ -84,14 +85,14 @@ export function localMounts(mountpoint: string | undefined): Found[] {
 
 /** `onRead`: the device or the leader has answered. Throws FsError when it cannot be read. */
 export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
-  const { leader, mounts } = censusOf(mount, onRead);
+  const { leader, mounts, slots } = censusOf(mount, onRead), source = sourceOf(mount, slots);
   const keys = await readKeys(mount.clusterKey ?? "", BigInt(`0x${mount.fsid}`));
-  const report = leader === null ? null : (await reportsOf(mount, [leader], keys))[0];
+  const report = leader === null ? null : (await reportsOf(mount, [leader], keys, source))[0];
   onRead();
-  const unheard = await unheardMembers(mount, mounts, report, keys);
+  const unheard = await unheardMembers(mount, mounts, report, keys, source);
   onRead();
   // A server that reports its health is ours, and fences nobody for a probe (cluster H1).
-  const isLeaderClosed = report?.health !== undefined && !await acceptsTcp(leader!.addr);
+  const isLeaderClosed = report?.health !== undefined && !await acceptsTcp(leader!.addr, source);
   // Again, since an answer that does not come takes its time.
   const census = censusOf(mount, onRead);
   const dir = mount.controlDir ?? controlDir(runtimeDir(), mount.name);
@@ -139,16 +140,33 @@ export function censusOf({ meta, fsid, ownSlot }: Found, onRead: () => void): Ce
   }
 }
 
+/** A firewall may admit only the slots' addresses, so a member's host asks from its own. Null: the routes choose. */
+export function sourceOf(
+  { rid, phase, watchedTerm }: Found,
+  slots: Census["slots"],
+): number | null {
+  // Only such a mount is known to have its address in our network namespace (`canAsk`).
+  if (phase === "dead" || watchedTerm === undefined) return null;
+  return slots.find(({ events }) => ridText(events[QUORUM_EVENT_BEGIN].rid) === rid)?.addr.addr ??
+    null;
+}
+
 /** Asks these members side by side; null for each that does not answer. */
 export function reportsOf(
   { fsid }: Pick<Found, "fsid">,
   members: readonly Pick<Leader, "slot" | "addr">[],
   keys: readonly ClusterKey[],
+  source: number | null,
 ): Promise<(Report | null)[]> {
   return withNetwork(keys, (network) =>
     Promise.all(members.map(async (member) => {
       try {
-        return await askLeader(network, sourceFor(member.addr), BigInt(`0x${fsid}`), member);
+        return await askLeader(
+          network,
+          source ?? sourceFor(member.addr),
+          BigInt(`0x${fsid}`),
+          member,
+        );
       } catch (e) {
         if (e instanceof FsError) return null; // No route leads there.
         throw e;
@@ -157,8 +175,8 @@ export function reportsOf(
 }
 
 /** A firewall that is reloaded keeps the connections that exist, so those show nothing. */
-const acceptsTcp = (to: Ipv4Addr): Promise<boolean> =>
-  withNetwork(NO_KEYS, (_, plain) => canConnect(plain, to));
+const acceptsTcp = (to: Ipv4Addr, source: number | null): Promise<boolean> =>
+  withNetwork(NO_KEYS, (_, plain) => canConnect(plain, to), source);
 
 /** Members that do not lead send each other nothing until an election depends on it. */
 async function unheardMembers(
@@ -166,11 +184,12 @@ async function unheardMembers(
   mounts: Census["mounts"],
   report: Report | null,
   keys: readonly ClusterKey[],
+  source: number | null,
 ): Promise<Ipv4Addr[]> {
   const others = (report?.health?.standbys ?? []).map(({ slot, ...addr }) => ({ slot, addr }));
   const isMember = mounts.some(({ rid, isMember }) => isMember && ridText(rid) === mount.rid);
   if (!isMember || others.length === 0) return [];
-  const answers = await reportsOf(mount, others, keys);
+  const answers = await reportsOf(mount, others, keys, source);
   return others.filter((_, i) => answers[i] === null).map(({ addr }) => addr);
 }
 

@@ -1,13 +1,14 @@
 /** `scoutfs setup` with an /etc of its own and a mock of systemctl. The test site has the real one. */
 
 import assert from "node:assert/strict";
+import { whyNoLoops } from "../helpers/needs.ts";
 import { freePort } from "../helpers/ports.ts";
 import { mountTest, run } from "../helpers/volume.ts";
 
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 
-const SCRIPT = String.raw`
-  mkdir own; mount -t tmpfs own own; cd own; mkdir etc work bin full; touch full/file
+const HOST = String.raw`
+  ip link set lo up; mkdir own; mount -t tmpfs own own; cd own; mkdir etc work bin full; touch full/file
   mount -t overlay etc -o lowerdir=/etc,upperdir=etc,workdir=work /etc
   rm -rf /etc/scoutfs; : >/etc/fstab; PATH=$PWD/bin:$PATH; export SCOUTFS_RUNTIME_DIR=$PWD/run
   tool() { printf '#!/bin/sh\n%s\n' "$2" >bin/$1; chmod +x bin/$1; }
@@ -19,8 +20,9 @@ const SCRIPT = String.raw`
   setup() { scoutfs setup -a 127.0.0.1:$PORT --fence $PWD/bin/fence "$@"; }
   state() { find etc vol did fenced -printf '%p %T@\n' 2>&1 || true; }
   unchanged() { before=$(state); "$@" >said 2>&1 && code=0 || code=$?; cat said; [ "$(state)" = "$before" ]; }
-  refused() { why=$1; shift; unchanged setup "$@"; [ $code != 0 ]; grep -q -- "$why" said; }
+  refused() { why=$1; shift; unchanged setup "$@"; [ $code != 0 ]; grep -q -- "$why" said; }`;
 
+const FIRST = String.raw`
   refused 'data' data meta vol
   refused 'not an empty directory' meta data full
   refused 'none for 127.0.0.9' meta data vol -a 127.0.0.9:$PORT
@@ -36,7 +38,8 @@ const SCRIPT = String.raw`
   unchanged setup meta data vol; [ $code = 0 ]
   refused 'vol.conf: differs' meta data vol -o noatime
   refused 'vol.conf mounts' meta data other
-  scoutfs mkfs -Q0,127.0.0.1,$PORT --size 1G meta2 data2
+  scoutfs mkfs -Q2 --size 1G meta2 data2
+  refused 'is a loopback address' meta2 data2 second
   refused 'vol.conf is of another volume.*--name' meta2 data2 second/vol --force
   setup meta data vol -o noatime --force; grep noatime /etc/scoutfs/vol.conf
   [ "$(cat /etc/scoutfs/cluster.key)" = "$key" ]
@@ -48,11 +51,47 @@ const SCRIPT = String.raw`
   grep 'error: the daemon scoutfs-fenced does not run' said
   [ ! -e fenced ]`;
 
-mountTest("setup checks first, writes once, and replaces nothing unasked", {}, async (v) => {
-  const env = { DENO: Deno.execPath(), PROGRAM, PORT: `${freePort()}` };
-  const { code, out, err } = await run("unshare", ["-m", "bash", "-exc", SCRIPT], {
-    cwd: v.dir,
-    env,
+/** Two of the three members run, and a client. This host is the first, and the third is still to be set up. */
+const RUNNING = String.raw`
+  trap 'kill -9 $(jobs -p) || :' EXIT
+  within() { for i in $(seq $1); do ! eval "$2" || return 0; sleep .5; done; return 1; }
+  tool ipmitool 'echo Chassis Power is on'; ipmi=$(dirname "$PROGRAM")/packaging/fence/ipmi
+  table() { printf '127.0.0.%s\n' "$@" >/etc/scoutfs/bmc; }
+  mkdir /etc/scoutfs; echo secret >/etc/scoutfs/bmc.password; table '1 a' '2 b' '3 c' '13 c'
+  setup meta data vol --fence $ipmi; . /etc/scoutfs/vol.conf; mkdir second client
+  member() { exec "$DENO" run -A --no-check "$PROGRAM" mount -f -o metadev_path=$3,$OPTIONS,server_addr=127.0.0.$1:$PORT $4 $2; }
+  # Detached while it is open here, a loop device goes with its last user.
+  attach() { loops=; for f in meta data; do l=$(losetup -f --show $f); blockdev --setrw $l; exec {held}<$l; losetup -d $l; loops+=" $l"; done; }
+  attach; member 1 vol $loops &
+  attach; SCOUTFS_RUNTIME_DIR=$PWD/run2 SCOUTFS_STATE_DIR=$PWD/state2 member 2 second $loops &
+  for n in 1 2; do ip route replace table local local 127.0.0.$n dev lo src 127.0.0.7; done
+  attach; SCOUTFS_RUNTIME_DIR=$PWD/run7 SCOUTFS_STATE_DIR=$PWD/state7 member 7 client $loops &
+  within 400 'mountpoint -q vol && mountpoint -q second && mountpoint -q client'
+  refused 'cannot bind to 10.0.0.9' meta data vol --force -a 10.0.0.9:$PORT
+  unchanged scoutfs setup --check; [ $(grep -c 'running mount has' said) = 0 ]; grep 'fencing passes' said
+  grep 'warning: .*bmc has no line for 127.0.0.7' said
+  table '1 a' '2 c' '3 c'; sed -i 's/^OPTIONS=/&fence_run_args=admin,/' /etc/scoutfs/vol.conf
+  unchanged scoutfs setup --check; grep 'warning: the running mount has another way of fencing' said
+  grep 'error: .*bmc names c for both 127.0.0.2 and 127.0.0.3' said
+  unchanged scoutfs fenced --check; grep 'would fail: .*names c for both' said
+
+  if grep -q 1 run/fs/scoutfs/*/quorum/is_leader; then kill -9 %1; else kill -9 %2; fi
+  rm /etc/scoutfs/vol.conf
+  refused 'add --force if it is down' meta data third -a 127.0.0.3:$PORT
+  unchanged setup -n --force meta data third -a 127.0.0.3:$PORT; grep 'would write' said`;
+
+const SCRIPTS = {
+  "setup checks first, writes once, and replaces nothing unasked": FIRST,
+  "setup examines a running member, and lets a host join after the leader has died": RUNNING,
+};
+
+for (const [name, script] of Object.entries(SCRIPTS)) {
+  mountTest(name, { unless: whyNoLoops() }, async (v) => {
+    const env = { ...v.env, DENO: Deno.execPath(), PROGRAM, PORT: `${freePort()}` };
+    const { code, out, err } = await run("unshare", ["-mn", "bash", "-exc", HOST + script], {
+      cwd: v.dir,
+      env,
+    });
+    assert.equal(code, 0, `${out.slice(-1500)}\n${err.slice(-1500)}`);
   });
-  assert.equal(code, 0, `${out.slice(-1500)}\n${err.slice(-1500)}`);
-});
+}
