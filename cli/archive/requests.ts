@@ -1,7 +1,12 @@
 /** `scoutfs archive requests`, `wait` and `cancel`, and the `stage` that makes a request for an agent. */
 
 import { parseDuration } from "../../archive/base/policy/units.ts";
-import { type AskedPath, isOver, type RequestStatus } from "../../archive/service/requests/api.ts";
+import {
+  type AskedPath,
+  isOver,
+  type RequestedFile,
+  type RequestStatus,
+} from "../../archive/service/requests/api.ts";
 import { isDirectory, isFile } from "../../archive/stored/state/inodes.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { jsonText } from "../../format/text.ts";
@@ -27,6 +32,16 @@ import { requestJson, requestLines, requestTable } from "./request_lines.ts";
 import { urlOf } from "./server_url.ts";
 
 const HINT_AFTER_MS = 5000, AGENT_POLL_MS = 500;
+
+const MISSING = {
+  released: "it has since been released",
+  removed: "it has since been removed or replaced",
+  unreadable: "its inode cannot be read",
+};
+
+/** The state of a file now, where its request has only recorded that it arrived. */
+const presentState = ({ state, reason, missing }: RequestedFile) =>
+  missing ? { state: "missing" as const, reason: MISSING[missing] } : { state, reason };
 
 interface ServerOption {
   readonly server?: string;
@@ -178,7 +193,9 @@ async function stageNow(
   outcomes: Outcomes,
 ): Promise<void> {
   await follow(report, requests, id);
-  for await (const { path, ino, bytes, state, reason, wasOnline } of patiently.files(id)) {
+  for await (const file of patiently.files(id)) {
+    const { path, ino, bytes, wasOnline } = file;
+    const { state, reason } = keepMs > 0 ? presentState(file) : file;
     if (state === "cancelled" && wasOnline) continue;
     const result = state !== "online" ? "failed" : wasOnline ? "already" : "done";
     outcomes.add({ ino, path, bytes, result, reason: state === "online" ? null : reason ?? state });
@@ -216,7 +233,7 @@ export async function showRequests(
   if (id === undefined) return requestTable(report, await requests.list());
   if (options.files) {
     for await (const file of requests.files(id)) {
-      const { state, path, reason } = file;
+      const { path } = file, { state, reason } = presentState(file);
       report.result(
         { ...file, ...jsonText("path", path) },
         `${state.padEnd(10)}${path}${reason ? `: ${reason}` : ""}`,
@@ -228,7 +245,7 @@ export async function showRequests(
   report.result(requestJson(status), ...requestLines(status));
 }
 
-/** The exit status is 0 only if all files are online and held. */
+/** The exit status is 0 only if all files are online now, and the hold has not expired. */
 export async function wait(report: Report, id: string, options: ServerOption): Promise<void> {
   await using connection = await reach(report, options);
   const status = await follow(report, connection.requests, id);
@@ -242,7 +259,20 @@ export async function wait(report: Report, id: string, options: ServerOption): P
     );
   } else if (state === "expired" && keepMs > 0) {
     report.problem(`the hold of request ${id} has ended, and its files may be offline again`);
+  } else await reportMissing(report, connection, id);
+}
+
+/** A request's status counts the files that have arrived, whatever has become of them since. */
+async function reportMissing(report: Report, { requests }: Connection, id: string): Promise<void> {
+  let count = 0, first: string | undefined;
+  for await (const { path, missing } of patient(requests).files(id)) {
+    if (!missing) continue;
+    count++;
+    first ??= `${path}: ${MISSING[missing]}`;
   }
+  if (first === undefined) return;
+  const more = `, and ${count - 1} more: see \`scoutfs archive requests --files ${id}\``;
+  report.problem(`not all files are online any more: ${first}${count > 1 ? more : ""}`);
 }
 
 export async function cancel(

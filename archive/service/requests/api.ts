@@ -38,6 +38,8 @@ export interface RequestedFile {
   readonly reason: string | null;
   /** It was online when it was asked for. */
   readonly wasOnline: boolean;
+  /** In a request that is done: why a file that had arrived is not online any more. */
+  readonly missing?: "released" | "removed" | "unreadable";
 }
 
 export interface RequestStatus {

@@ -3,15 +3,17 @@
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import type { Viewer } from "../query/access.ts";
 import type { Archive } from "../../stored/state/home.ts";
-import { changeAll } from "../../stored/state/inodes.ts";
+import { changeAll, isUnlinked } from "../../stored/state/inodes.ts";
 import {
   fieldsOf,
   holdEndOf,
   holdLookup,
+  holdName,
   type RequestRecord,
 } from "../../stored/state/requests.ts";
 import type { AskedPath, RequestedFile, Requests, RequestStatus, SubmitOptions } from "./api.ts";
@@ -68,6 +70,12 @@ function statusOf(record: RequestRecord, now: number): RequestStatus {
     obstacle: stateOf(record, now) === "queued" ? record.waitsFor ?? null : obstacle,
     msLeft: expectedAt === null || expectedAt < now ? null : expectedAt - now,
   };
+}
+
+function whyMissing(info: InodeInfo | FsError): RequestedFile["missing"] {
+  if (info instanceof FsError) return info.errno === ENOENT ? "removed" : "unreadable";
+  if (isUnlinked(info)) return "removed";
+  return info.offlineBlocks > 0 ? "released" : undefined;
 }
 
 export class VolumeRequests implements Requests {
@@ -129,8 +137,21 @@ export class VolumeRequests implements Requests {
   async *files(id: string): AsyncIterable<RequestedFile> {
     const record = await this.#find(id);
     for await (const part of partsOf(this.archive, record)) {
-      yield* await this.#filesOf(record, part);
+      const files = await this.#filesOf(record, part);
+      yield* record.progress?.completedAt ? await this.#markMissing(record, files) : files;
     }
+  }
+
+  /** A write, a removal or a forced release ends a hold, and leaves no trace in the record. */
+  async #markMissing(record: RequestRecord, files: RequestedFile[]): Promise<RequestedFile[]> {
+    const arrived = files.filter(({ state }) => state === "online");
+    const inos = arrived.map(({ ino }) => ino);
+    const infos = await this.archive.volume.describe(inos, holdName(record.info.ino));
+    const reasons = new Map(arrived.map((file, i) => [file, whyMissing(infos[i])]));
+    return files.map((file) => {
+      const missing = reasons.get(file);
+      return missing === undefined ? file : { ...file, missing };
+    });
   }
 
   async #filesOf(record: RequestRecord, { entries, notes }: Part): Promise<RequestedFile[]> {

@@ -27,6 +27,7 @@ adminTest(
   has "$(archive requests --files $id)" 'online +[^ ]*/d/[^ ]*\\n'
   has "$(archive status $MNT/d/a)" "request $id"
   fails 1 "request $id holds it" archive release $MNT/d/a
+  archive release --force $MNT/d/a; fails 1 'd/a: it has since been released' user wait $id
   has "$(user cancel $id)" 'holds no files'
   fails 1 'hold .* has ended' user wait $id
   archive release -r $MNT/d

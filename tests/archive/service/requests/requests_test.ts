@@ -95,6 +95,20 @@ Deno.test("a hold is for the contents that were asked for, however much is writt
   assert.deepEqual(kinds.map(({ kind, bytes }) => [kind, bytes]), [["pinned", SIZE]]);
 });
 
+Deno.test("a request that is done names the files that are not online any more", async () => {
+  const { rig, files, user } = await released(["written", "let go", "removed", "same"]);
+  const id = await user.ask([""]);
+  const missing = async () =>
+    (await Array.fromAsync(user.files(id))).flatMap(({ path, missing }) => missing ? path : []);
+  await rig.once();
+  rig.disk.write(files[0].ino, 0, rig.bytes(1));
+  await user.cancel(id, ["let go"]);
+  assert.deepEqual(await missing(), []);
+  rig.disk.remove(rig.disk.at("removed"));
+  await rig.release({ wait: true });
+  assert.deepEqual(await missing(), ["written", "let go", "removed"]);
+});
+
 Deno.test("one bad path fails alone, and tells no more than the kernel would", async () => {
   const { rig, user } = await released(["d/ok", "d/secret", "d/shut/f", "blind/f", "lost"]);
   const { disk } = rig, inoOf = (path: string) => disk.lookup(disk.at(path))!;
