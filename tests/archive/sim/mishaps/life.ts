@@ -80,6 +80,9 @@ export class MishapLife {
       await world.source.goIfAllowed();
       await this.#checkIndex();
     }
+    // The quiet time. A file that has waited for a thaw stays queued until its next try.
+    site.now += MINUTE_MS;
+    await opening(runOnce)(site.env());
     await requireNothingToDo(site);
     await this.#requireReadable();
   }
