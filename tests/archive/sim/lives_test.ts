@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { Life, newTally } from "./life.ts";
 
 const LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 20);
-const FIRST = Number(Deno.env.get("SCOUTFS_FIRST_LIFE") ?? 1);
+/** The first forty have so few marked copies that a sample of them would take twice the lives. */
+const FIRST = Number(Deno.env.get("SCOUTFS_FIRST_LIFE") ?? (LIVES > 20 ? 1 : 41));
 
 Deno.test(`${LIVES} lives: every offline file reads right, every point restores`, async () => {
   const tally = newTally(), failed: string[] = [];
