@@ -82,11 +82,8 @@ export class Claims {
       if (safe.has(version) || !this.#safe.has(version) || holdings.has(version)) continue;
       // An online file can come to share a chunk that has rotted. releases.ts sees that it stays online.
       const shares = currentStamp(node)?.pieces.some(({ within }) => within);
-      const isOnline = world.versions.isWholeOnline(node);
-      // It lets a chunk on tape be believed, and that release can come before this look.
-      const isBelieved = !isOnline && world.cheapHoldings().canStage(node, version);
-      assert.ok(shares && (isOnline || isBelieved), `${path} has lost its last copy`);
-      world.count(isOnline ? "excused: shares a rotted chunk" : "excused: rot on tape");
+      assert.ok(shares && world.versions.isWholeOnline(node), `${path} has lost its last copy`);
+      world.count("excused: shares a rotted chunk");
     }
     this.#safe = safe;
     const expired = world.site.now - world.site.policy.catalog.keepMs;
