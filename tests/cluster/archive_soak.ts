@@ -214,13 +214,13 @@ class Soak {
     }
   }
 
-  /** Files that have no copy yet are refused. */
+  /** Files that have no copy yet are refused, and so are those that a writer has open just then. */
   async #releaseFor(ms: number): Promise<void> {
     for (const end = performance.now() + ms; performance.now() < end;) {
       await pause(Math.min(RELEASE_MS, end - performance.now()));
       const agent = this.#agents[randomInt(this.#agents.length)];
       const { err } = await agent.try("release", "-r", agent.host.mnt);
-      const expected = /no copy yet|being changed|being moved|^$/;
+      const expected = /no copy yet|being changed|being moved|is open for writing|^$/;
       assert.deepEqual(err.split("\n").filter((line) => !expected.test(line)), []);
     }
   }
