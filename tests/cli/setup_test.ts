@@ -18,7 +18,7 @@ const HOST = String.raw`
   scoutfs() { "$DENO" run -A --no-check "$PROGRAM" "$@"; }
   scoutfs mkfs -Q0,127.0.0.1,$PORT -Q1,127.0.0.2,$PORT -Q2,127.0.0.3,$PORT --size 1G meta data
   setup() { scoutfs setup -a 127.0.0.1:$PORT --fence $PWD/bin/fence "$@"; }
-  state() { find etc vol did fenced -printf '%p %T@\n' 2>&1 || true; }
+  point=vol; state() { find etc $point did fenced -printf '%p %T@\n' 2>&1 || true; }
   unchanged() { before=$(state); "$@" >said 2>&1 && code=0 || code=$?; cat said; [ "$(state)" = "$before" ]; }
   refused() { why=$1; shift; unchanged setup "$@"; [ $code != 0 ]; grep -q -- "$why" said; }`;
 
@@ -75,8 +75,10 @@ const RUNNING = String.raw`
   grep 'error: .*bmc names c for both 127.0.0.2 and 127.0.0.3' said
   unchanged scoutfs fenced --check; grep 'would fail: .*names c for both' said
 
-  if grep -q 1 run/fs/scoutfs/*/quorum/is_leader; then kill -9 %1; else kill -9 %2; fi
-  rm /etc/scoutfs/vol.conf
+  if grep -q 1 run/fs/scoutfs/*/quorum/is_leader; then leader=$(jobs -p %1); else leader=$(jobs -p %2); fi
+  kill -9 $leader; wait $leader || [ $? = 137 ]
+  # The first mount is now dead or has no server, so a listing of it can fail in several ways, or wait.
+  point=third; rm /etc/scoutfs/vol.conf
   refused 'add --force if it is down' meta data third -a 127.0.0.3:$PORT
   unchanged setup -n --force meta data third -a 127.0.0.3:$PORT; grep 'would write' said`;
 
