@@ -88,8 +88,9 @@ const TWO_PATHS = `
   ./slowdisk "$META_IMAGE" 300 slow-other &
   eventually '[ -e slow-other/disk ]'
   attach META2 other; attach DATA2 data
+  timing=quorum_heartbeat_timeout_ms=3000
   member() {
-    scoutfs mount -o quorum_heartbeat_timeout_ms=3000,server_addr=127.0.0.1:$1,metadev_path=$2 $3 $4
+    scoutfs mount -o $timing,server_addr=127.0.0.1:$1,metadev_path=$2 $3 $4
   }
   first() { member ${FIRST} $META $DATA "$MNT"; }
   second() { member ${SECOND} $META2 $DATA2 second; }
@@ -99,6 +100,8 @@ slowTest(
   "a leader with open slots and a silent metadata device grants locks, and status answers",
   `
   scoutfs mkfs -A -f -Q 3 $META $DATA; ${TWO_PATHS}
+  # A periodic commit would wait for the silent device, and the lock for that commit.
+  timing+=,commit=600
   first; echo kept >"$MNT/f"; sync "$MNT/f"; second
   scoutfs status second
   kill -STOP $meta_disk
