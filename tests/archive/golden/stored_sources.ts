@@ -10,6 +10,8 @@ import { system } from "../../helpers/installation.ts";
 
 export const SOURCES = "/media";
 const BUCKET = { hostname: "127.0.93.1", port: 9393 };
+/** Test files run side by side, and take turns at that address. */
+const BUCKET_LOCK = "/tmp/scoutfs-stored-bucket.lock";
 
 /** The arguments of `archive import`, by the name that the tree has below `old`. */
 export const IMPORTS = {
@@ -37,10 +39,12 @@ export class StoredSources implements AsyncDisposable {
 
   static async of(dir: string): Promise<StoredSources> {
     await system("mount", "-o", "loop,ro", imageIn(dir), SOURCES);
-    return new StoredSources();
+    const turn = await Deno.open(BUCKET_LOCK, { create: true, write: true });
+    await turn.lock(true);
+    return new StoredSources(turn);
   }
 
-  private constructor() {
+  private constructor(private readonly turn: Deno.FsFile) {
     for (const key of OBJECTS) {
       const bytes = new TextEncoder().encode(key);
       this.#bucket.objects.set(key, { bytes, headers: { etag: `"${key}"` } });
@@ -54,6 +58,7 @@ export class StoredSources implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#bucket[Symbol.asyncDispose]();
+    this.turn.close();
     await system("umount", "-l", SOURCES);
   }
 }
