@@ -8,7 +8,8 @@
  */
 
 import { createHash } from "node:crypto";
-import { isDirectory } from "../../stored/state/inodes.ts";
+import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import { isDirectory, millisecondsOf } from "../../stored/state/inodes.ts";
 import type { Item } from "../history/inventory.ts";
 import { parentOf } from "../history/paths.ts";
 import { PlannedPacks } from "./planned_packs.ts";
@@ -16,6 +17,15 @@ import { escaped, type Tables, unescaped } from "../../base/tables.ts";
 
 /** The share of directories that no single node can finish, and of everything when the work is not divided. */
 export const JOINT = 0;
+
+/**
+ * Whether the item is newer than the record, which a snapshot may have brought back. A record that was
+ * made from a manifest has no links, and no time of its last change.
+ */
+function supersedes(item: Item, record: InodeRecord): boolean {
+  const changedAt = ({ ctime }: InodeRecord) => millisecondsOf(timeOf(ctime));
+  return record.links.length > 0 && changedAt(item.wanted ?? item.record) > changedAt(record);
+}
 
 export interface PlannedDirectory {
   readonly id: number;
@@ -111,7 +121,7 @@ export class Plan {
     if (had?.item && item !== null) {
       // A file without a copy gives way to the one that had its name before, and is still reported.
       const { record, pieces }: Item = JSON.parse(had.item);
-      if (pieces === null) item = { ...item, wanted: record };
+      if (pieces === null && !supersedes(item, record)) item = { ...item, wanted: record };
     }
     const up = path === "" ? 0 : this.#directory(parentOf(path));
     if (up === null) return false;

@@ -244,6 +244,21 @@ Deno.test("what a snapshot copies before its first point does not hide later con
   assert.deepEqual([await s.restore(), await s.texts()], [[], { file: "new" }]);
 });
 
+Deno.test("a snapshot's file without a copy does not hide later contents", async () => {
+  const s = await Scene.begin(), ino = s.put("file", "old");
+  s.disk.commit();
+  const snapshot = s.disk.snapshot();
+  s.now += 1000;
+  s.disk.write(ino, 0, bytesOfText("new"));
+  await s.run();
+  s.disk = snapshot;
+  await adopt(s.env());
+  await s.point();
+  assert.deepEqual(await s.restore(), ["differs file"]);
+  s.lose();
+  assert.deepEqual([await s.restore(), await s.texts()], [[], { file: "new" }]);
+});
+
 Deno.test("a file that a snapshot moves and copies before its first point gets the path", async () => {
   const s = await Scene.begin();
   s.put("final/text", "old");
