@@ -2,12 +2,15 @@
  * The gate of releasing. The judge (copies/safety.ts) goes by the records; this also asks the targets.
  *
  * Invariant: what a version shares with earlier ones was read back with an earlier version only. It is read
- * again before this version's first release, from each copy that takes no cartridge and no thaw.
+ * again before this version's first release, from each copy that takes no cartridge and no thaw. If there
+ * is no such copy, it is read from one tape.
  */
 
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { DamageError, isColdFailure, survivable } from "../../base/errors.ts";
+import { memberOf } from "../../stored/pack/editions.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
 import { isAtHand } from "../../base/target.ts";
 import type { Agent } from "../agent.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
@@ -23,6 +26,15 @@ import { readPieceBack } from "../read/piece.ts";
 
 /** The version whose shared pieces were read back. */
 const READ_BACK = `${LOCAL_PREFIX}shared`;
+
+/**
+ * The members that the slices lie in, each once and in the order of their packs. They are read whole,
+ * because verifying and repacking take a member with any damage for bad.
+ */
+function membersOf(slices: readonly Piece[]): Piece[] {
+  const members = new Map(slices.map(memberOf).map((one) => [`${one.pack} ${one.at}`, one]));
+  return [...members.values()].sort((a, b) => a.pack.localeCompare(b.pack) || a.at - b.at);
+}
 
 /** Asks each target and looks at each pack once: make one for each batch. */
 export class Proofs {
@@ -63,17 +75,33 @@ export class Proofs {
       agent.signal.throwIfAborted();
       agent.progress.noteWorkOn({ ino: info.ino, dataSeq: info.dataSeq, freeableBytes: info.size });
     };
-    for (const piece of shared) {
+    const targets = verdict!.copies.map((name) => agent.targets.get(name)!);
+    // What a partly offline file has online came from the copies, and its reader must not wait for more.
+    const tapes = targets.filter(({ readCost }) =>
+      readCost === "cartridge" && info.offlineBlocks === 0
+    );
+    for (const piece of membersOf(shared)) {
       const record = (await copies.records.get(piece.pack))!;
-      const read = (copy: CopyLocation) =>
-        readPieceBack({ ...copy, piece }, agent.hashers, onData).catch((e: unknown) => {
+      let wasRead = false, doubt: string | null = null;
+      const read = async (copy: CopyLocation) => {
+        await readPieceBack({ ...copy, piece }, agent.hashers, onData);
+        wasRead = true;
+      };
+      const readUnlessCold = (copy: CopyLocation) =>
+        read(copy).catch((e: unknown) => {
           // A bucket's lifecycle rule can make any pack cold.
           if (!isColdFailure(e)) throw e;
         });
-      for (const name of verdict!.copies.filter((name) => isAtHand(agent.targets.get(name)!))) {
-        const doubt = await this.#check(name, record, read);
-        if (doubt !== null) return doubt;
+      for (const { name } of targets.filter(isAtHand)) {
+        doubt ??= await this.#check(name, record, readUnlessCold);
       }
+      if (doubt !== null) return doubt;
+      // A cartridge may be outside its library, so the next tape is tried.
+      for (const { name } of tapes) {
+        if (!wasRead) doubt = await this.#check(name, record, read);
+        if (doubt !== null && !copies.isVerified(name, await copies.records.get(piece.pack))) break;
+      }
+      if (doubt !== null) return doubt;
     }
     await changeAll(agent.volume, [{ ino: info.ino, set: [[READ_BACK, version]] }])
       .catch(nullFor(ENOSPC));

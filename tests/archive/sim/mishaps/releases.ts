@@ -20,10 +20,11 @@ export function checkRelease(world: World, before: Node, node: Node): void {
   if (world.moved.has(node.ino)) return world.count("excused: moved during its release");
   const wasReadBack =
     before.xattrs.get(`${LOCAL_PREFIX}shared`) === `${stamp.dataSeq} ${stamp.dataVersion}`;
+  const hasOtherThanTape = world.targetsOf(path).some((name) => !world.site.places[name].isTape);
   for (const name of world.targetsOf(path)) {
     const isThere = world.seemingHoldings(name).canStage(node, version);
     assert.ok(isThere, `${path} was released without a copy on ${name}`);
-    if (wasReadBack || world.site.places[name].isTape) continue;
+    if (wasReadBack || world.site.places[name].isTape && hasOtherThanTape) continue;
     for (const piece of stamp.pieces.filter(({ within }) => within)) {
       const isGood = world.holdings(name).hasPiece(version, piece);
       assert.ok(isGood, `${path} was released, and shares a chunk that has rotted on ${name}`);

@@ -261,8 +261,9 @@ Deno.test("a surplus pack that has rotted too is not kept", async () => {
 });
 
 Deno.test("shared chunks are read back before the first release, and only then", async () => {
-  for (const hasRotted of [false, true]) {
+  for (const [hasRotted, isTape] of [[false, false], [true, false], [false, true], [true, true]]) {
     const rig = await Rig.make(["a"], { chunkBytes: 4 * BLOCK }), { a } = rig.places;
+    a.isTape = isTape;
     const file = rig.file("f", 13 * BLOCK), more = rig.bytes(100);
     await rig.once();
     const [old] = a.packs();
@@ -280,6 +281,32 @@ Deno.test("shared chunks are read back before the first release, and only then",
     file.reads(Buffer.concat([file.data, more]));
     reads = 0;
     assert.deepEqual([await rig.release(), reads], ["f done", 0]);
+  }
+});
+
+Deno.test("rot beside the shared chunks of a piece keeps the file online too", async () => {
+  const rig = await Rig.make(["a"], { chunkBytes: 4 * BLOCK }), { a } = rig.places;
+  const file = rig.file("f", 15 * BLOCK);
+  await rig.once();
+  a.spoil(a.packs()[0], 14 * BLOCK);
+  rig.disk.write(file.ino, file.data.length, rig.bytes(100));
+  await rig.copy();
+  assert.equal(await rig.release(), "f later: its copy on a is bad");
+});
+
+Deno.test("shared chunks take a cartridge only if no other copy is read, and only one", async () => {
+  for (const [isTape, hasRotted] of [[false, false], [true, false], [true, true]]) {
+    const rig = await Rig.make(["a", "b"], { chunkBytes: 4 * BLOCK }), { a, b } = rig.places;
+    [a.isTape, b.isTape] = [isTape, true];
+    const file = rig.file("f", 13 * BLOCK);
+    await rig.once();
+    const [old] = a.packs(), reads: string[] = [];
+    if (hasRotted) a.spoil(old, 3 * BLOCK);
+    rig.disk.write(file.ino, file.data.length, rig.bytes(100));
+    await rig.copy();
+    rig.step = (what) => void (what.endsWith(`: read ${old}`) && reads.push(what[0]));
+    assert.equal(await rig.release(), hasRotted ? "f later: its copy on a is bad" : "f done");
+    assert.deepEqual(reads, ["a"]);
   }
 });
 
