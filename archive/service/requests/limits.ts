@@ -74,14 +74,15 @@ export function shareLimits({ policy }: Archive, uid: number, deviceBytes: numbe
   } satisfies Record<string, ShareLimit>;
 }
 
-/** The users whose recorded requests all fit into the shares together, whatever the others are given. */
-export async function usersWithRoom(archive: Archive): Promise<Set<number>> {
+/** The users whose recorded requests all fit into the shares and into `roomBytes`, whatever the others are given. */
+export async function usersWithRoom(archive: Archive, roomBytes: number): Promise<Set<number>> {
   const { total: deviceBytes } = await archive.volume.dataSpace(), users = new Set<number>();
   let sum = 0;
   for await (const totals of archive.volume.totals(TOTALS, SPACE, SPACE)) {
     for (const { name: [, , user], total } of totals) {
       const { ofUser, ofAll } = shareLimits(archive, Number(user), deviceBytes);
-      if ((sum += Math.min(Number(total), ofUser.bytes)) > ofAll.bytes) return new Set();
+      sum += Math.min(Number(total), ofUser.bytes);
+      if (sum > Math.min(ofAll.bytes, roomBytes)) return new Set();
       if (total <= ofUser.bytes) users.add(Number(user));
     }
   }

@@ -11,6 +11,7 @@ import { BACKOFF, backoff, rereadAfter, restAfter, SHARE } from "../../base/paus
 import { type Agent, renewedAgent } from "../../transfer/agent.ts";
 import type { Tell } from "../../stored/copies/survey.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
+import { roomToHold } from "../../transfer/space/room.ts";
 import type { Stager } from "../../transfer/stage/stager.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import { REQUESTS } from "../../stored/state/queues.ts";
@@ -107,7 +108,7 @@ export class RequestService implements AsyncDisposable {
   #waiting = new Set<number>();
   #heldFiles = new HeldFiles();
   readonly #admission = new Scan(SHARE.repeated, async (agent) => {
-    const waiting = await admitRequests(agent, this.#heldFiles);
+    const waiting = await admitRequests(agent, this.#heldFiles, (n) => roomToHold(agent, n));
     if (!this.#waiting.isSubsetOf(waiting)) this.#seen = undefined;
     this.#waiting = waiting;
   });
@@ -174,7 +175,7 @@ export class RequestService implements AsyncDisposable {
       const records = await readRequests(agent, [...inos]);
       const isNew = (record: RequestRecord) =>
         record.owner === undefined && awaitsAdmission(record);
-      const withRoom = records.some(isNew) ? await usersWithRoom(agent) : new Set();
+      const withRoom = records.some(isNew) ? await this.#usersWithRoom(agent, records) : new Set();
       for (const record of records) {
         const { head: { uid, createdAt }, waitsFor } = record;
         const isFresh = waitsFor === undefined && clock.now() - createdAt < FRESH_MS;
@@ -188,6 +189,13 @@ export class RequestService implements AsyncDisposable {
     }
     this.#heldFiles.forgetExpired(clock.now());
     this.#admission.isDue = this.#waiting.size > 0;
+  }
+
+  /** The users whose new requests among `records` can begin without a count of the shares. */
+  async #usersWithRoom(agent: Agent, records: readonly RequestRecord[]): Promise<Set<number>> {
+    const isAlone = records.length === 1 && this.#waiting.size === 0 &&
+      this.#tasks.values().every(({ serving }) => serving === null);
+    return await usersWithRoom(agent, isAlone ? Infinity : await roomToHold(agent, 0));
   }
 
   #stop(ino: number, task: Task): void {

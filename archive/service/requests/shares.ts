@@ -6,6 +6,8 @@
  * - The use of a share is counted anew from the files that are held, each once. No sum is carried over.
  * - A request goes before an older one only with space that the older one will not need. So small
  *   requests neither wait behind a large one in vain, nor keep it waiting for ever.
+ * - Requests are staged side by side only if the device has room for all of them. Pins can leave less than
+ *   the shares, and two requests that each held a part would then wait for each other.
  */
 
 import { batchesOf, InodeSet } from "../../stored/catalog/inode_set.ts";
@@ -36,18 +38,18 @@ class Share {
 
   constructor(readonly limit: ShareLimit) {}
 
-  #addedBy({ inos, spaces }: FileSpaces): number {
+  addedBy({ inos, spaces }: FileSpaces): number {
     return inos.reduce((sum, ino, i) => this.#files.has(ino) ? sum : sum + spaces[i], 0);
   }
 
   hasRoomFor(files: FileSpaces): boolean {
-    const bytes = this.#addedBy(files);
+    const bytes = this.addedBy(files);
     return bytes === 0 || bytes <= Math.min(this.limit.bytes - this.usedBytes, this.#spareBytes);
   }
 
   /** Returns the bytes that the files have added. */
   take(files: FileSpaces): number {
-    const bytes = this.#addedBy(files);
+    const bytes = this.addedBy(files);
     for (const ino of files.inos) this.#files.add(ino);
     this.usedBytes += bytes;
     this.#spareBytes -= bytes;
@@ -57,6 +59,34 @@ class Share {
   /** Sees that a waiting request fits once the holds of all older requests have ended. */
   reserve(bytes: number): void {
     this.#spareBytes = Math.min(this.#spareBytes, this.limit.bytes - bytes - this.youngerBytes);
+  }
+}
+
+/** Counts the bytes that could be staged and held now, until they are `enough`. */
+type CountRoom = (enough: number) => Promise<number>;
+
+/** The room on the data device, and how much of it the admitted requests have yet to fill. */
+class DeviceRoom {
+  #unstagedBytes = 0;
+  #countedBytes = 0;
+  #isAllCounted = false;
+
+  constructor(private readonly count: CountRoom) {}
+
+  /** A request that is alone begins in any case, and then says itself what it lacks. */
+  async hasRoomFor(bytes: number): Promise<boolean> {
+    if (bytes === 0 || this.#unstagedBytes === 0) return true;
+    const needed = this.#unstagedBytes + bytes;
+    if (needed > this.#countedBytes && !this.#isAllCounted) {
+      // Twice the need, so that many small requests do not cause a count each.
+      this.#countedBytes = await this.count(2 * needed);
+      this.#isAllCounted = this.#countedBytes < 2 * needed;
+    }
+    return needed <= this.#countedBytes;
+  }
+
+  take(bytes: number): void {
+    this.#unstagedBytes += bytes;
   }
 }
 
@@ -99,7 +129,11 @@ async function admit({ volume }: Archive, record: RequestRecord, files: PresentF
 }
 
 /** Admits the requests whose turn has come. Returns the inodes of the records of those that wait on. */
-export async function admitRequests(archive: Archive, heldFiles: HeldFiles): Promise<Set<number>> {
+export async function admitRequests(
+  archive: Archive,
+  heldFiles: HeldFiles,
+  countRoom: CountRoom,
+): Promise<Set<number>> {
   const { volume, clock } = archive, { total: deviceBytes } = await volume.dataSpace();
   const limitsOf = (uid: number) => shareLimits(archive, uid, deviceBytes);
   const ofAll = new Share(limitsOf(0).ofAll), ofUsers = new Map<number, Share>();
@@ -116,17 +150,25 @@ export async function admitRequests(archive: Archive, heldFiles: HeldFiles): Pro
   }
   for (const share of [ofAll, ...ofUsers.values()]) share.youngerBytes = share.usedBytes;
 
+  const device = new DeviceRoom(countRoom);
+  for (const [{ progress }, [, bytes]] of held) {
+    if (!progress?.completedAt) device.take(Math.max(0, bytes - (progress?.online.bytes ?? 0)));
+  }
+
   const waiting = new Set<number>();
   for (const record of records) {
     const shares = sharesOf(record), { ino } = record.info;
     held.get(record)?.forEach((bytes, k) => shares[k].youngerBytes -= bytes);
     if (held.has(record)) continue;
-    const fits = (files: FileSpaces) => shares.every((share) => share.hasRoomFor(files));
+    const fits = async (files: FileSpaces) =>
+      shares.every((share) => share.hasRoomFor(files)) &&
+      await device.hasRoomFor(ofAll.addedBy(files));
     let files = heldFiles.remembered(record);
     // Its files may have grown, so only a new reading can admit it.
-    if (files === undefined || fits(files)) {
+    if (files === undefined || await fits(files)) {
       const present = files = await read(record), excess = excessOf(shares, present);
-      if (fits(present)) {
+      if (await fits(present)) {
+        device.take(ofAll.addedBy(present));
         for (const share of shares) share.take(present);
         await admit(archive, record, present);
         continue;
@@ -161,6 +203,10 @@ function excessOf(shares: readonly Share[], files: FileSpaces): string | null {
 /** Reserves the space of a request that has to wait, and says what is lacking. */
 function reserve(shares: readonly Share[], files: FileSpaces): string {
   const bytes = bytesOf(files), full = shares.findIndex((share) => !share.hasRoomFor(files));
+  if (full < 0) {
+    for (const share of shares) share.reserve(bytes);
+    return "its turn comes when other requests are staged: the data device has no room for all";
+  }
   // A request that waits for its own user keeps no other user waiting.
   for (const share of shares.slice(0, full + 1)) share.reserve(bytes);
   return `its turn comes when other holds end: ${needText(bytes, shares[full])}`;

@@ -172,6 +172,14 @@ export async function roomFor(
   }
 }
 
+/** The bytes that requests could stage and hold now, counted until they are `enough`. It releases nothing. */
+export async function roomToHold(agent: Agent, enough: number): Promise<number> {
+  const { total, free } = await agent.volume.dataSpace();
+  const kept = Math.max(readersRoom(agent, total), writersRoom(agent.policy.release.above, total));
+  const spare = Math.max(0, free - kept);
+  return spare >= enough ? spare : free - kept + await releasableBytes(agent, enough + kept - free);
+}
+
 /** Room that is known to be free, for which nothing is released. Null if there is none. */
 export const spareRoomFor = (agent: Agent, ino: number, bytes: number): Room | null =>
   bytes <= Math.max(0, agent.staging.budget) ? claim(agent, ino, bytes) : null;

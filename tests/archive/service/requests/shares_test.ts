@@ -7,6 +7,7 @@ import { admitRequests } from "../../../../archive/service/requests/shares.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
 import { Rig } from "../../agent/rig.ts";
 import { BLOCK } from "../../model/disk.ts";
+import { rule } from "../../model/site.ts";
 import { DAY, HOUR, userOf } from "./asking.ts";
 
 const SIZE = 4 * BLOCK;
@@ -45,6 +46,28 @@ Deno.test("of requests that only fit alone and come at once, one waits", async (
   const { ask, states } = await siteWith();
   await Promise.all([ask(1, "abcd"), ask(2, "efgh")]);
   assert.equal(await states(), "done queued");
+});
+
+Deno.test("requests take turns if the device has room for only one, whatever the shares allow", async () => {
+  const { rig, root, ask, states } = await siteWith();
+  rig.set({ rules: [rule("scratch", []), rule("", ["a"])] });
+  rig.file("scratch", 5 * SIZE);
+  const first = await ask(1, "abc");
+  await ask(2, "def");
+  assert.match(await states(), /^done /);
+  await root.cancel(first);
+  await rig.once();
+  assert.equal(await states(), "expired done");
+});
+
+Deno.test("requests go side by side on a full device whose files can be released", async () => {
+  const { rig, ask, states } = await siteWith();
+  rig.file("other", 7 * SIZE);
+  await rig.once();
+  rig.places.a.isCold = true;
+  await ask(1, "abc");
+  await ask(2, "def");
+  assert.equal(await states(), "staging staging");
 });
 
 Deno.test("a waiting request begins when a hold ends, in whatever way", async () => {
@@ -113,6 +136,7 @@ Deno.test("counting the shares again reads only the requests that have changed",
       const waiting = await admitRequests(
         { ...archive, volume: { ...archive.volume, describe } },
         held,
+        () => Promise.resolve(Infinity),
       );
       return [waiting.size, [..."abcdef"].filter((_, i) => read.has(files[i].ino)).join("")];
     };
