@@ -100,10 +100,12 @@ slowTest(
   "a leader with open slots and a silent metadata device grants locks, and status answers",
   `
   scoutfs mkfs -A -f -Q 3 $META $DATA; ${TWO_PATHS}
-  # A periodic commit would wait for the silent device, and the lock for that commit.
   timing+=,commit=600
   first; echo kept >"$MNT/f"; sync "$MNT/f"; second
   scoutfs status second
+  # A commit can make the server read, which stops its thread. Idle mounts commit every ten seconds,
+  # whatever the option says. So each mount keeps a change, under another lock than that of the file.
+  mkdir "$MNT/a" second/b; sync "$MNT/a" second/b; touch "$MNT/a" second/b
   kill -STOP $meta_disk
   sleep 1
   timeout -s KILL 20 cat second/f >read || :
