@@ -1,8 +1,11 @@
 /** What must not wait on real mounts: for a node that is stopped, or for room that is reserved. */
 
 import assert from "node:assert/strict";
+import { setTimeout as pause } from "node:timers/promises";
+import { FOREVER, START } from "../../archive/stored/state/queues.ts";
+import { openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { HostAgent } from "../helpers/host_agents.ts";
-import { hostsTest, leaveClean } from "../helpers/hosts.ts";
+import { hostsTest, leaveClean, type TestHost } from "../helpers/hosts.ts";
 import { processOf, signal } from "../helpers/volume.ts";
 
 /** Reserves the released file `f`, fills the device, and only then stores to the file. */
@@ -33,6 +36,18 @@ hostsTest("a released file is staged into its reservation on a full device", {
   await leaveClean(hosts);
 });
 
+/**
+ * A walk ends an idle mount's transaction. The mount opens the next one ten seconds later, and until then
+ * no walk needs it (fs/engine/trans_lock.ts). This returns at the beginning of such a rest.
+ */
+async function beginRest(idle: TestHost, walker: TestHost): Promise<void> {
+  await using volume = await openMountedVolume(walker.mnt);
+  const commits = () => Deno.readTextFileSync(`${idle.mnt}/.scoutfs/counters/trans_commit_written`);
+  for (const before = commits(); commits() === before; await pause(100)) {
+    await Array.fromAsync(volume.walk("meta_seq", START, FOREVER));
+  }
+}
+
 hostsTest(
   "status ends and warns while a node is stopped",
   { count: 2, members: 1 },
@@ -43,6 +58,7 @@ hostsTest(
     await agent.must("init");
     await agent.must("status", "--space");
     const [pid] = client.servers().map(processOf);
+    await beginRest(client, leader);
     signal(pid, "SIGSTOP");
     const { code, out } = await agent.try("status", "--space").finally(() =>
       signal(pid, "SIGCONT")
