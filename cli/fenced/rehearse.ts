@@ -1,7 +1,7 @@
 /**
  * `scoutfs fenced --test HOST`: fences a healthy host's mount, by the means that this host would use
  * as the leader. The word of a command is not enough: the test passes only when the cluster has also
- * missed that mount and recovered without it.
+ * missed that mount and recovered without it, and has lost no other mount.
  */
 
 import { lookup } from "node:dns/promises";
@@ -49,7 +49,8 @@ export async function rehearse(rehearsal: Rehearsal): Promise<void> {
   if (mounts.length === 0) throw new FsError(EBUSY, "this host has not joined the cluster");
   if (mounts.length > 1) throw new UsageError("this host has several mounts: name one");
   const [mount] = mounts, status = async () => statusOf(await gather(mount, () => {}));
-  const victim = victimAt(await addressOf(rehearsal.host), await status());
+  const ip = await addressOf(rehearsal.host), before = await status();
+  const victim = victimAt(ip, before);
   const means = await meansOf(mount, rehearsal);
   const plan = `mount ${victim.rid} at ${victim.ip} by ${printable(means.name)}`;
   const isAsked = Deno.stdin.isTerminal() && Deno.stdout.isTerminal();
@@ -61,7 +62,7 @@ export async function rehearse(rehearsal: Rehearsal): Promise<void> {
   printLine(`fencing ${plan}`);
   const proof = await means.fence(victim);
   printLine(`after ${seconds()}: ${proof}`);
-  await untilRecovered(victim, status, rehearsal.waitSeconds);
+  await untilRecovered(victim, before, status, rehearsal.waitSeconds);
   printLine(`after ${seconds()}: the cluster has recovered without it`);
   printLine(`ok: fencing works; mount the volume on ${victim.ip} again, unless it does so itself`);
 }
@@ -132,19 +133,43 @@ const byCommand = (command: FenceCommand): Means => ({
   },
 });
 
+const stateIn = (status: Status, rid: string | null): Node["state"] | undefined =>
+  nodesOf(status).find((node) => node.rid === rid)?.state;
+
+/**
+ * Throws FsError if another mount has gone too. With two hosts' controllers swapped, the test switches
+ * off the wrong host, and the leader then switches off the victim when it fences that host.
+ */
+export function hasRecovered(victim: Victim, before: Status, now: Status): boolean {
+  if (stateIn(now, victim.rid) !== undefined) return false;
+  const others = nodesOf(before).filter(({ rid, state }) =>
+    rid !== victim.rid && state === "mounted"
+  );
+  const lost = others.find(({ rid }) => stateIn(now, rid) === undefined);
+  if (lost !== undefined) {
+    throw new FsError(
+      EIO,
+      `the mount at ${lost.address} has ended too: unless somebody unmounted it, fencing ` +
+        `${victim.ip} hits the wrong host; check each host's controller or outlet, and test again`,
+    );
+  }
+  return now.health !== "critical" && others.every(({ rid }) => stateIn(now, rid) === "mounted");
+}
+
 async function untilRecovered(
-  { rid, ip }: Victim,
+  victim: Victim,
+  before: Status,
   status: () => Promise<Status>,
   seconds: number,
 ): Promise<void> {
   for (const end = performance.now() + seconds * 1000;; await pause(LOOK_MS)) {
-    const now = await status(), state = nodesOf(now).find((node) => node.rid === rid)?.state;
-    if (state === undefined && now.health !== "critical") return;
+    const now = await status();
+    if (hasRecovered(victim, before, now)) return;
     if (performance.now() < end) continue;
-    if (state === "mounted" && now.health !== "critical") {
+    if (stateIn(now, victim.rid) === "mounted" && now.health !== "critical") {
       throw new FsError(
         EIO,
-        `the mount at ${ip} was reported as fenced, but after ${seconds} s the cluster has not ` +
+        `the mount at ${victim.ip} was reported as fenced, but after ${seconds} s the cluster has not ` +
           "missed it: do not rely on this fencing",
       );
     }

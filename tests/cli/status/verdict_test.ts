@@ -1,6 +1,7 @@
 /** The status of simulated clusters: with a leader that reports, and with one that cannot. */
 
 import assert from "node:assert/strict";
+import { hasRecovered, victimAt } from "../../../cli/fenced/rehearse.ts";
 import { type Facts, statusOf } from "../../../cli/status/verdict.ts";
 import { ridText } from "../../../format/mount_name.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
@@ -143,4 +144,21 @@ Deno.test("refused keys of strangers are no problem; a record of damage that can
     "warning; this mount refuses the node at 10.0.1.2: why",
   ]);
   assert.equal(verdict({ ...facts, whyNoDamage: "why" }), "warning; damage may go unseen: why");
+});
+
+Deno.test("a test of fencing passes only if its victim alone has gone", async () => {
+  const { c, clients: [first, second] } = await cluster();
+  const status = async () => statusOf(await factsOf(c, c.leader!));
+  const before = await status(), victim = victimAt("10.0.1.1", before);
+  const passes = async () => hasRecovered(victim, before, await status());
+  c.fence = "kill";
+  assert.equal(await passes(), false);
+  first.crash();
+  await c.world.run(30_000);
+  assert.equal(await passes(), true);
+  second.crash();
+  await c.world.run(100);
+  assert.equal(await passes(), false);
+  await c.world.run(30_000);
+  await assert.rejects(passes, /the mount at 10.0.1.2 has ended too/);
 });
