@@ -147,6 +147,17 @@ Deno.test("pdu: the agent gets its options on standard input, and has the last w
   assert.deepEqual(await fence("pdu", "", { files: { plugs: "" } }), { code: 1, calls: "" });
 });
 
+Deno.test("pdu: a host's second outlet is not left on", async () => {
+  const withOutlets = (outlets: string) =>
+    fence("pdu", "sed -n /^plug=/p >calls", { files: { plugs: `127.0.0.1 ${outlets}\n` } });
+  for (const outlets of ["4 5", "4, 5", "4 ,5"]) {
+    assert.deepEqual(await withOutlets(outlets), { code: 1, calls: "" });
+  }
+  for (const outlets of ["4,5", "4,5 host1", "4,5 # 2"]) {
+    assert.deepEqual(await withOutlets(outlets), { code: 0, calls: "plug=4,5\n" });
+  }
+});
+
 Deno.test("aws: fenced when the only instance with the address has stopped", async () => {
   const ec2 = (ids: string, state: string) =>
     `case $* in *InstanceId*) echo '${ids}';; *State*) ${state};; esac`;
