@@ -6,11 +6,12 @@ import { FsError } from "../../fs/io/errors.ts";
 import { parseIpv4 } from "../../fs/io/networks.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
 import { type ModuleMount, moduleMountAt, moduleMounts } from "../../fs/live/module_mounts.ts";
-import { allRecords, recordAt } from "../../fs/live/mount_records.ts";
+import { allRecords, type MountRecord, recordAt } from "../../fs/live/mount_records.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { isRunning, readFile } from "../../fs/sys/host_record.ts";
+import { isMountOf, mountTable } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { sourceFor } from "../../fs/sys/sockets.ts";
 import { type Census, takeCensus } from "../../net/census.ts";
@@ -35,6 +36,7 @@ export type Found =
   & LocalMount
   & Pick<NodeRecord, "meta">
   & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing" | "keyRefusals">>
+  & Partial<Pick<MountRecord, "pid" | "device" | "source">>
   & Partial<Pick<ModuleMount, "controlDir" | "data">>;
 
 /** We do not trust another user's answers, and cannot reach another network namespace: its silence says nothing. */
@@ -103,11 +105,25 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
     leaderSilentSecs: census.leader === null ? null : silenceOf(dir, census.leader.slot),
     unheard,
     isLeaderClosed: isLeaderClosed && census.leader?.term === leader?.term,
+    isDetached: isDetached(mount),
     failedFenceChecks: failedFenceChecks(mount.fsid),
     hostProblems: mount.controlDir === undefined ? localDiskProblems() : [],
     keys: keys.map(fingerprintOf),
     keyRefusals: recentRefusals(mount.keyRefusals),
   };
+}
+
+/** Our own mount namespace may never have had the mount, so that of its process counts too. */
+export function isDetached(
+  { phase, pid, device, source }: Pick<Found, "phase" | "pid" | "device" | "source">,
+  tableOf = mountTable,
+): boolean {
+  if (phase !== "mounted" || device === undefined || source === undefined) return false;
+  try {
+    return ![...tableOf("self"), ...tableOf(pid)].some((m) => isMountOf(m, { device, source }));
+  } catch {
+    return false; // The process has just ended, or is not ours to look at.
+  }
 }
 
 /** Null for a mount that is still joining. Throws FsError when a device cannot be read. */

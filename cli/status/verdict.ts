@@ -55,6 +55,8 @@ export interface Facts {
   readonly unheard?: readonly Ipv4Addr[];
   /** The leader answers by UDP, but this host could not make a new connection to it. */
   readonly isLeaderClosed?: boolean;
+  /** It has no mount point any more, as after `umount -l`, but still serves. */
+  readonly isDetached?: boolean;
   readonly failedFenceChecks?: readonly FailedCheck[];
   /** Warnings about this host's own disks. */
   readonly hostProblems?: readonly string[];
@@ -344,6 +346,9 @@ function warningsOf(facts: Facts, { leader, members, clients, concerns }: Findin
     ...risksOf(facts),
   );
   if (mount.phase === "leaving") warnings.push("this mount is leaving the cluster");
+  if (facts.isDetached) {
+    warnings.push("the volume is unmounted here, but a program or a container still holds it");
+  }
   if (report?.server === "busy") {
     warnings.push(
       `the server at ${leader?.address} was busy for over a second, or cannot read its metadata device`,

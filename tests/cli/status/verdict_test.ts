@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { hasRecovered, victimAt } from "../../../cli/fenced/rehearse.ts";
+import { isDetached } from "../../../cli/status/gather.ts";
 import { type Facts, statusOf } from "../../../cli/status/verdict.ts";
 import { ridText } from "../../../format/mount_name.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
@@ -161,4 +162,23 @@ Deno.test("a test of fencing passes only if its victim alone has gone", async ()
   assert.equal(await passes(), false);
   await c.world.run(30_000);
   await assert.rejects(passes, /the mount at 10.0.1.2 has ended too/);
+});
+
+Deno.test("a mount that has lost its mount point is a warning", async () => {
+  const { c, clients: [own] } = await cluster(), facts = await factsOf(c, own);
+  const identity = { device: "8:32", source: "/dev/sdc" };
+  const mount = { ...facts.mount, ...identity, pid: 7 };
+  const place = {
+    target: "/mnt",
+    root: "/",
+    type: "fuseblk.scoutfs",
+    options: [],
+    readOnly: false,
+  };
+  const seenBy = (viewer: number | "self" | null) => {
+    const tableOf = (pid?: number | "self") => pid === viewer ? [{ ...place, ...identity }] : [];
+    return verdict({ ...facts, isDetached: isDetached(mount, tableOf) });
+  };
+  assert.deepEqual([seenBy("self"), seenBy(mount.pid)], ["ok", "ok"]);
+  assert.match(seenBy(null), /^warning; the volume is unmounted here/);
 });
