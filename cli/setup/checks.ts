@@ -24,6 +24,7 @@ import {
   type Definition,
   runningMount,
 } from "./definitions.ts";
+import { exposedPasswords, unstableNames } from "./file_risks.ts";
 import { ask, isEnabled } from "./systemd.ts";
 
 const CONNECT_MS = 5_000;
@@ -49,6 +50,7 @@ export async function examine(
     const options = parseMountOptions(volume.options),
       cluster = clusterOn(volume, options.fence === "scsi");
     found.push(ok(`both devices belong to the volume ${ridText(cluster.fsid)}`));
+    found.push(...unstableNames([volume.meta, volume.data]).map(warning));
     const keys = await readKeys(options.clusterKey.replace(CONFIG_DIR, dir), cluster.fsid);
     found.push(
       keys.includes(null)
@@ -71,6 +73,7 @@ export async function examine(
       found.push(...unusedSettings(running, options, cluster));
     }
     if (own !== undefined) found.push(...await fencing(options, ipv4Text(own.addr), cluster, dir));
+    found.push(...exposedPasswords(options.fenceRun, dir).map(warning));
   } catch (e) {
     if (!(e instanceof FsError)) throw e;
     found.push(error(e.message));
