@@ -17,12 +17,13 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { describeReadable } from "../stored/state/inodes.ts";
 import type { Agent } from "../transfer/agent.ts";
 import { copyCursor } from "../transfer/copy/cursor.ts";
+import { requeueReassigned } from "../transfer/copy/reassigned.ts";
 import type { Member } from "../transfer/nodes/member.ts";
 import type { Pressure } from "../transfer/space/pressure.ts";
 import { freeableBytes, stagingReserve } from "../transfer/space/release.ts";
 import { MAX_PAUSE_MS } from "../transfer/stage/waits.ts";
 import { awaitCommits } from "../stored/state/barrier.ts";
-import { FOREVER, RELEASABLE, TO_COPY } from "../stored/state/queues.ts";
+import { FOREVER, RELEASABLE, START, TO_COPY } from "../stored/state/queues.ts";
 import {
   filesBeingWritten,
   isFresh,
@@ -32,7 +33,8 @@ import {
   writeForecast,
 } from "../stored/state/space.ts";
 import { Blockade } from "./blockade.ts";
-import { freeReserved } from "./space_jobs.ts";
+import { attempt } from "./job.ts";
+import { APPLYING_RULES, freeReserved } from "./space_jobs.ts";
 
 export const BEAT_MS = 500;
 /** It outlasts a restart of the agent. */
@@ -84,6 +86,7 @@ export class Forecaster {
   /** The count at the last beat, and whether it had grown since the one before. */
   #freedBytes = 0;
   #hasFreed = false;
+  #reassignedFrom = START;
 
   constructor(private readonly member: Member, private readonly pressure: Pressure) {}
 
@@ -196,6 +199,12 @@ export class Forecaster {
     if (!await awaitCommits(agent)) return;
     const seq = await volume.committedSeq();
     if (!await areReportsRenewed(agent)) return;
+    // A writer fails only after two refusals in a row, so the first search is spared this work.
+    if (this.#hasFoundNothing) {
+      await attempt(agent, APPLYING_RULES, async () => {
+        this.#reassignedFrom = await requeueReassigned(agent, this.#reassignedFrom);
+      });
+    }
     const { total, free } = await volume.dataSpace();
     const reserve = stagingReserve(policy.release.above, total), now = clock.now();
     // In the order in which files pass through them, so that none slips by.

@@ -128,8 +128,11 @@ export const countingQuotas = (isStuck: (agent: Agent) => boolean): Job => ({
   pace: { everyMs: CHORES_MS, share: { failed: SHARE.background } },
 });
 
+/** The forecaster does some of this work too. The next run of the job ends an alert of that. */
+export const APPLYING_RULES = "applying changed rules";
+
 export const applyingRules = (pressure: Pressure): Job => ({
-  name: "applying changed rules",
+  name: APPLYING_RULES,
   run: applyChangedRules,
   // It does not yield to writers, who may be waiting for the very files that the new rules release.
   pace: () => ({

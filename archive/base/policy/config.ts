@@ -196,6 +196,7 @@ function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
       rule.project?.map(String),
     ]),
     usesPath: globs !== undefined,
+    usesOwner: uids !== undefined || rule.project !== undefined,
     isAlikeBelow: (a, b) => comparisons.every((isAlike) => isAlike(a, b)),
     matches: ({ path, size, uid, project }) =>
       (uids?.includes(uid) ?? true) && (rule.project?.includes(project) ?? true) &&

@@ -13,6 +13,8 @@ export interface Rule {
   /** What `matches` goes by, as text that changes when that does. */
   readonly conditions: string;
   readonly usesPath: boolean;
+  /** It goes by the user or the project. */
+  readonly usesOwner?: boolean;
   /** Whether it is sure to match the same files below two directories. Absent: that is not known. */
   readonly isAlikeBelow?: (a: string, b: string) => boolean;
   /** Names of targets, in the order in which they are read. */

@@ -7,8 +7,9 @@
 
 import type { Position } from "../../../fs/live/volume.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { MAX_COUNTED, survey } from "../../stored/copies/survey.ts";
+import { MAX_COUNTED, type Subject, survey } from "../../stored/copies/survey.ts";
 import { copyCursor } from "../../transfer/copy/cursor.ts";
+import { visitReassigned } from "../../transfer/copy/reassigned.ts";
 import type { Entry } from "../query/tree/entry.ts";
 import { type Holder, HOLDERS } from "../query/tree/holders.ts";
 import { withTree } from "../query/tree/open.ts";
@@ -53,16 +54,15 @@ interface Correction {
 /** `cursor` is from before the index was updated, so that a file which was copied since is found. */
 async function wantingCopies(archive: Archive, cursor: Position): Promise<Correction> {
   const { volume } = archive, inos = new Set<number>();
-  let isPartial = false;
+  const add = ({ info, verdict }: Subject) => verdict?.copies.length !== 0 && inos.add(info.ino);
+  let isPartial = await visitReassigned(archive, add);
   for (
     const index of [
       TO_COPY.walk(volume, FOREVER),
       volume.walk("committed_data_seq", cursor, FOREVER),
     ]
   ) {
-    const isCut = await visit(archive, index, ({ info, verdict }) => {
-      if (verdict?.copies.length !== 0) inos.add(info.ino);
-    });
+    const isCut = await visit(archive, index, add);
     isPartial ||= isCut;
   }
   return { from: ["no_copies"], to: "uncopied", inos: [...inos], isPartial };

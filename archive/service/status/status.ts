@@ -28,6 +28,7 @@ import { Copies } from "../../stored/copies/copies.ts";
 import { changedSince, lastLook } from "../../transfer/copy/ages.ts";
 import { copyCursor } from "../../transfer/copy/cursor.ts";
 import { heirsUpTo } from "../../transfer/copy/names.ts";
+import { visitReassigned } from "../../transfer/copy/reassigned.ts";
 import { type Failure, failureOf } from "../../stored/copies/retries.ts";
 import {
   MAX_COUNTED,
@@ -131,12 +132,12 @@ export async function uncopied(
   const { volume } = archive, copies = await Copies.of(archive), counted = new Set<number>();
   const failures: ArchiveStatus["failures"] = [], look = await lastLook(archive);
   let bytes = 0, oldest: number | null = null;
-  const count = async (file: Subject) => {
+  const count = async (file: Subject, notBefore = -Infinity) => {
     const { info } = file, failure = failureOf(info);
     if (counted.has(info.ino) || awaitsItsImport(info) || !await copies.needsPacking(file)) return;
     counted.add(info.ino);
     bytes += info.size;
-    oldest = Math.min(oldest ?? Infinity, changedSince(info, look));
+    oldest = Math.min(oldest ?? Infinity, Math.max(notBefore, changedSince(info, look)));
     if (failure && failures.length < MAX_NAMED) failures.push({ path: nameOf(file), ...failure });
   };
   const cursor = await copyCursor(archive);
@@ -152,6 +153,9 @@ export async function uncopied(
       oldest = Math.min(oldest ?? since, since);
     }
   }
+  // However old such a file is, it has needed its copy only since the last point.
+  const pointTime = await newestPointTime(archive) ?? -Infinity;
+  stops.push(await visitReassigned(archive, (file) => count(file, pointTime)));
   if (stops.includes(true)) oldest = Math.min(oldest ?? Infinity, look.at);
   return {
     backlog: { files: counted.size, bytes, oldest, isPartial: stops.includes(true) },

@@ -32,6 +32,8 @@ export const hasPlace = ({ xattrs }: InodeInfo): boolean => xattrs.has(PLACE);
 const presentPlace = ({ links: [link] }: InodeInfo): string | undefined =>
   link && `${link.parent}/${link.name}`;
 
+const isMoved = (dir: InodeInfo) => hasPlace(dir) && presentPlace(dir) !== dir.xattrs.get(PLACE);
+
 function notedLink({ xattrs }: InodeInfo): Link | undefined {
   const [parent, name] = xattrs.get(PLACE)?.split("/") ?? [];
   return name === undefined ? undefined : { parent: Number(parent), name };
@@ -72,12 +74,16 @@ class Noting {
     const { ino } = dir, known = dir.xattrs.get(PLACE), place = presentPlace(dir)!;
     const mark = (serial: number) => [STEADY, `${serial}/${place}`] as const;
     if (known === undefined) return { ino, set: [[PLACE, place], mark(0)] };
-    if (known !== place && (MOVED.has(dir) || !await this.#keepsRules(dir))) {
+    if (await this.needsWalk(dir)) {
       // A new entry, which a search below the directory that is under way does not remove.
       return { ino, set: [MOVED.entry(dir.metaSeq), [PLACE, place]], remove: [STEADY] };
     }
     const from = steadyFrom(dir) ?? await this.#catalogSerial() + POINTS_TO_STEADY;
     return { ino, set: [[PLACE, place], mark(from)] };
+  }
+
+  async needsWalk(dir: InodeInfo): Promise<boolean> {
+    return isMoved(dir) && (MOVED.has(dir) || !await this.#keepsRules(dir));
   }
 
   async #keepsRules(dir: InodeInfo): Promise<boolean> {
@@ -120,9 +126,17 @@ class Noting {
 const isNoted = (dir: InodeInfo): boolean =>
   presentPlace(dir) === dir.xattrs.get(PLACE) && (steadyFrom(dir) !== null || MOVED.has(dir));
 
+/** The directories among these that `notePlaces` would queue. */
+export async function movedUnderOtherRules(archive: Archive, dirs: readonly InodeInfo[]) {
+  const noting = new Noting(archive, dirs), inos: number[] = [];
+  for (const dir of dirs) {
+    if (dir.links.length > 0 && await noting.needsWalk(dir)) inos.push(dir.ino);
+  }
+  return inos;
+}
+
 /** Records where the directories are, and queues those whose files may have come under other rules. */
 export async function notePlaces(archive: Archive, dirs: readonly InodeInfo[]): Promise<void> {
-  const isMoved = (dir: InodeInfo) => hasPlace(dir) && presentPlace(dir) !== dir.xattrs.get(PLACE);
   if (dirs.some(isMoved)) await noteJudged(archive, ALL_FILES);
   if (!archive.policy.rules.some((rule) => rule.usesPath)) return;
   const noting = new Noting(archive, dirs);

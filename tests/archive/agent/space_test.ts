@@ -221,6 +221,22 @@ crowdTest("copies for one target are no progress while another is away", {
   assert.ok(rig.now - began > 15_000);
 });
 
+for (const from of ["scratch/job/f", "scratch/job", "kept/job"]) {
+  crowdTest(`a writer gets the room of ${from} once that is moved under a rule that releases`, {
+    rules: [rule("scratch/", []), rule("kept/", ["a"], false), rule("", ["a"])],
+    catalog: { targets: ["a"], everyMs: 900_000, keepMs: 86_400_000 },
+  }, async (crowd, rig) => {
+    // The keeper's first point would see the move.
+    await rig.sleep(15_000);
+    rig.disk.rename(rig.disk.at(from), rig.disk.at("results"));
+    await crowd.save(undefined, DEVICE / 2);
+  }, async (rig) => {
+    for (const top of ["scratch", "kept"]) rig.file(`${top}/job/f`, 0.375 * DEVICE);
+    await rig.copy();
+    await rig.once();
+  });
+}
+
 crowdTest("a fresh reservation gives way to a waiting writer", {}, async (crowd, rig) => {
   const ino = rig.disk.put("reserved", new Uint8Array(0));
   rig.disk.edit(ino).behindEnd = 0.875 * DEVICE;

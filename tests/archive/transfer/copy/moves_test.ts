@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { point } from "../../../../archive/agent/upkeep_jobs.ts";
+import { spaceStatus } from "../../../../archive/service/status/space_status.ts";
+import { archiveStatus } from "../../../../archive/service/status/status.ts";
 import { agentOf } from "../../../../archive/transfer/agent.ts";
 import { copyPass, copyQueued } from "../../../../archive/transfer/copy/copy_pass.ts";
 import { writePoint } from "../../../../archive/stored/points/point.ts";
@@ -97,6 +99,24 @@ Deno.test("a directory that leaves a moved ancestor before its walk is walked it
   rig.file("q/g");
   await rig.once();
   assert.deepEqual(uncopied(rig), []);
+});
+
+Deno.test("status counts the files that a move has left without a copy, before any point", async () => {
+  const rig = await rigWithout("scratch/**", "*.part");
+  for (const path of ["scratch/job/sub/f", "scratch/stays", "g.part"]) rig.file(path);
+  rig.now += 3_600_000;
+  const began = rig.now, backlog = async () => (await archiveStatus(await rig.archive())).backlog;
+  await rig.once();
+  move(rig, "scratch/job", "job");
+  move(rig, "g.part", "g");
+  const { files, oldest } = await backlog(), { kinds } = await spaceStatus(await rig.archive());
+  assert.equal(files, 2);
+  assert.ok(oldest! >= began, "their time under the earlier rule counts as a delay");
+  assert.equal(kinds.find(({ kind }) => kind === "uncopied")?.files, 2);
+  await point(agentOf(await rig.archive()));
+  assert.equal((await backlog()).files, 2);
+  await rig.once();
+  assert.equal((await backlog()).files, 0);
 });
 
 Deno.test("a move that an agent of an older version has noted is not overlooked", async () => {
