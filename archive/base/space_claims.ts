@@ -26,7 +26,7 @@ export class SpaceClaims {
   /** Bytes that held files leave to readers. */
   readersRoom = 0;
   /** The most that fitted at the last refusal, and until when that is believed. */
-  refusal = { most: Infinity, mostHeld: Infinity, from: 0, until: 0 };
+  refusal = { most: Infinity, mostHeld: Infinity, isOutage: false, from: 0, until: 0 };
 
   /** The largest staging that lately had to be put off for lack of room. */
   lack = { bytes: 0, at: 0 };

@@ -27,6 +27,8 @@ export class NoRoomError extends FsError {
   override readonly name = "NoRoomError";
   /** Writers hold the room, and it will come as their files are copied. */
   isPassing = false;
+  /** A target was failing, so more files may be released when it is back. */
+  isOutage = false;
   /** `isForEver`: the device is too small, whatever else is on it. */
   constructor(readonly bytes: number, most: number, readonly isForEver = false) {
     const [needed, free] = [Math.ceil(bytes / 2 ** 20), Math.floor(Math.max(0, most) / 2 ** 20)];
@@ -86,12 +88,13 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<N
   const { staging, clock } = agent, { refusal } = staging, from = clock.now();
   const fitted = isHeld ? refusal.mostHeld : refusal.most;
   if (bytes > fitted && from >= refusal.from && from < refusal.until) {
-    return new NoRoomError(bytes, fitted);
+    return Object.assign(new NoRoomError(bytes, fitted), { isOutage: refusal.isOutage });
   }
   let { total, free } = await freeSpace(agent);
   const wanted = writersRoom(agent.policy.release.above, total);
   if (bytes > total) return new NoRoomError(bytes, total, true);
-  const lack = bytes + wanted - free;
+  const isFailing = () => agent.targets.keys().some((name) => agent.destinations.isFailing(name));
+  const lack = bytes + wanted - free, wasFailing = isFailing();
   const available = lack <= 0 ? free : free + await releasableBytes(agent, lack + spareOf(total));
   // A file that could never fit beside the writers' share must still be readable.
   const shared = bytes > total - wanted ? available - bytes : available;
@@ -103,8 +106,9 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<N
   if (bytes > fitting) {
     // Finding that a file does not fit reads the whole queue.
     const until = clock.now() + restAfter(clock.now() - from, SHARE.estimate);
-    if (staging.all.size === 0) staging.refusal = { most, mostHeld, from, until };
-    return new NoRoomError(bytes, fitting);
+    const isOutage = wasFailing || isFailing();
+    if (staging.all.size === 0) staging.refusal = { most, mostHeld, isOutage, from, until };
+    return Object.assign(new NoRoomError(bytes, fitting), { isOutage });
   }
   if (bytes + kept > free) {
     await releaseOldest(agent, bytes + kept + spareOf(total) - free, FOREVER);

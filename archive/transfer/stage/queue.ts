@@ -13,7 +13,7 @@ import { type Agent, renewedAgent } from "../agent.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
 import { type Subject, survey } from "../../stored/copies/survey.ts";
 import { describePresent } from "../../stored/state/inodes.ts";
-import { TO_STAGE } from "../../stored/state/queues.ts";
+import { HELD, TO_STAGE } from "../../stored/state/queues.ts";
 import { answerToGateway, isAskedByGateway, STAGE_FAILED } from "../../stored/state/sam_flags.ts";
 import type { Listed } from "./plan.ts";
 import type { Stager } from "./stager.ts";
@@ -90,8 +90,8 @@ export class StageQueue implements AsyncDisposable {
     const payer = info.xattrs.has(UNPAID)
       ? { uid, notePaid: () => change({ ino, remove: [UNPAID] }) }
       : undefined;
-    const { signal } = this.first;
-    const outcome = await this.stager.stage(agent, file, copies, { user: null, signal, payer });
+    const demand = { user: null, signal: this.first.signal, payer, isPinned: HELD.has(info) };
+    const outcome = await this.stager.stage(agent, file, copies, demand);
     if (outcome.result === "later") {
       const entry = TO_STAGE.entry(agent.clock.now() + MAX_PAUSE_MS);
       const remove = TO_STAGE.entriesOf(info).filter((name) => name !== entry[0]);

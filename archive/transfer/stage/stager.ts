@@ -32,6 +32,8 @@ export interface Demand extends Pick<Claimant, "user" | "signal"> {
   readonly payer?: Payer | undefined;
   /** Its request goes on holding the file. Nobody would ask again, so it waits for room that may come. */
   readonly isHeld?: boolean;
+  /** Nobody would ask again either, so it waits for the room that a failing target withholds. */
+  readonly isPinned?: boolean;
 }
 
 export class Stager {
@@ -85,7 +87,7 @@ export class Stager {
     agent: Agent,
     file: Subject,
     copies: Copies,
-    { user, signal, isHeld = false }: Demand,
+    { user, signal, isHeld = false, isPinned = false }: Demand,
     count: (bytes: number) => void = () => {},
   ): Promise<Outcome> {
     const onData = (bytes: number) => {
@@ -99,7 +101,8 @@ export class Stager {
         stageFile(agent, file, copies, { via, onData, isHeld })
           .catch((e) => thawFile(copies, file.info, e)),
     );
-    const mayPass = failure instanceof NoRoomError && !failure.isForEver;
-    return await outcomeOfStaging(agent, file, failure, isHeld && mayPass);
+    const waitsForRoom = failure instanceof NoRoomError && !failure.isForEver &&
+      (isHeld || (isPinned && failure.isOutage));
+    return await outcomeOfStaging(agent, file, failure, waitsForRoom);
   }
 }

@@ -171,3 +171,19 @@ Deno.test("a pin holds for the agents of all nodes, also when one needs room", a
   await setPin(rig, "other");
   await cluster.until(() => !other.isOffline());
 });
+
+Deno.test("a pinned file whose room must wait for a target is staged when that is back", async () => {
+  const rig = await Rig.make(["a", "b"]), pinned = rig.file("p/f", 400_000);
+  await rig.release({ wait: true });
+  const other = rig.file("other", 700_000);
+  await rig.copy();
+  rig.disk.capacity = 1_000_000;
+  rig.places.b.fault = "away";
+  await setPin(rig, "p");
+  await rig.once();
+  assert.equal(offline(pinned, other), "10");
+  rig.places.b.fault = null;
+  rig.now += 60_000;
+  await rig.once();
+  assert.equal(offline(pinned, other), "01");
+});
