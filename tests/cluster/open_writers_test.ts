@@ -18,7 +18,8 @@ const STORE = `
 import mmap, os
 fd = os.open("result", os.O_RDWR | os.O_CREAT)
 os.ftruncate(fd, 8 << 12); os.posix_fallocate(fd, 2 << 12, 2 << 12)
-os.system("fallocate -l 1T filler 2>/dev/null")
+# A busy leader may give its pool back only after the first try.
+for _ in range(3): os.system("fallocate -l 1T filler 2>/dev/null")
 with mmap.mmap(fd, 0) as pages: pages[:] = b"x" * len(pages)`;
 
 hostsTest("another node's writers keep their files online, and a lost store shows everywhere", {
