@@ -284,6 +284,21 @@ Deno.test("tape: a reader of an exported cartridge waits, unless there is anothe
   assert.equal(await site.verify(), "lto good, nas good");
 });
 
+Deno.test("tape: a file that shares chunks with an exported cartridge stays online", async () => {
+  await using site = await TapeSite.begin({ cartridges: 2 });
+  site.set({ chunkBytes: 1 << 16 });
+  const file = site.file("log", 300_000);
+  assert.equal(await site.once(), "");
+  await site.endAll();
+  assert.match(await site.admin((admin) => admin.export(["A01"])), /^done/);
+  site.disk.write(file.ino, 300_000, site.bytes(100));
+  assert.equal(await site.once(), "");
+  assert.match(await site.release(), /^log later: .* A01 is not in the library/);
+  await site.endAll();
+  await site.admin((admin) => admin.import([]));
+  assert.equal(await site.release(), "log done");
+});
+
 Deno.test("tape: a reader of a disk is not held up by those of tape", async () => {
   await using site = await TapeSite.begin({ targets: ["lto", "nas"] });
   site.set({ rules: [rule("d/", ["lto"]), rule("", ["nas"])] });
