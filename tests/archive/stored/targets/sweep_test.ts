@@ -1,5 +1,5 @@
 /**
- * Each failure of docs/archive/failures.md at each call of a short life, on a real directory target and
+ * Each failure of docs/developers/target-failures.md at each call of a short life, on a real directory target and
  * a real S3 target. The suite takes a sample; `SCOUTFS_SWEEP=all` tries every case, and
  * `SCOUTFS_SWEEP=K/N` every Nth from the Kth on.
  */

@@ -10,7 +10,7 @@ export interface Call {
   readonly key: string;
 }
 
-/** A row of docs/archive/failures.md, or one of the codes in a row. */
+/** A row of docs/developers/target-failures.md, or one of the codes in a row. */
 export interface Failure {
   readonly name: string;
   /** The calls that can fail so. Without it, all. */
