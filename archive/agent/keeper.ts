@@ -6,6 +6,7 @@
 import { type JobResult, problem } from "../base/job_result.ts";
 import { tendTapes } from "../stored/copies/destinations.ts";
 import { newestPointTime } from "../stored/points/point.ts";
+import { isSaveAwaited, noteSaved } from "../stored/points/restorable.ts";
 import { clockJump } from "../stored/state/clock.ts";
 import { storeConfiguration } from "../stored/state/configurations.ts";
 import type { Term } from "../stored/state/term.ts";
@@ -95,6 +96,8 @@ const table = ({ pressure, catalog, stageQueued, ...manner }: Manner): Job[] => 
     chore(async (agent) => {
       if (manner.savesOnTapeNow) await agent.volume.sync();
       await tendTapes(agent, { now: manner.savesOnTapeNow });
+      if (await isSaveAwaited(agent)) await tendTapes(agent, { isAwaited: true });
+      await noteSaved(agent);
     }),
   ),
 ];

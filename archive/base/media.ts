@@ -34,13 +34,16 @@ export interface Tapes extends Media {
   reportLosses(tell: (key: string, damage: DamageError) => Promise<void>): Promise<void>;
   /** Gets a cartridge ready for reads that follow each other closely. Those tell of any failure. */
   load(barcode: string): Promise<void>;
+  /** The highest key with this prefix that a cartridge has, and not only this host. Not for packs. */
+  lastSaved(prefix: string): Promise<string | null>;
   /** What the drives do, and the cartridges that wait for one. It asks no device. */
   state(): { drives: DriveState[]; waiting: string[] };
   /**
    * Keeps the alerts of cartridges current, and writes the catalog to tape when due, or `now`. Returns
-   * why that has failed in this call, which is an alert too.
+   * why that has failed in this call, which is an alert too. `isAwaited` makes it due, but keeps the
+   * pause after a failure.
    */
-  tend(now: boolean): Promise<FsError | null>;
+  tend(now: boolean, isAwaited?: boolean): Promise<FsError | null>;
 }
 
 export const tapesOf = ({ media }: Target): Tapes | null =>

@@ -78,6 +78,8 @@ function needText({ neededFor, uncopied, problems, checked }: ImportStatus): str
     repeat: "stop its writers, and repeat the import until that finds nothing new",
     too_few_copies: "a target fails, or a copy is missing",
     restore_point: "no restore point has its tree yet",
+    tape_save:
+      "its tree is not on tape yet: the agent writes it there, as does `scoutfs archive tape save`",
     other_import: "another import needs it",
   };
   return `keep the source: ${why[neededFor]}`;

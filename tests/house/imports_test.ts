@@ -66,7 +66,7 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/transfer/copy/": transfer(...STAGING, "nodes"),
   "archive/transfer/build/": transfer("history", "stage"),
   "archive/transfer/restore/": transfer("read", "history", "plan", "build"),
-  "archive/transfer/import/": transfer("read", "history", "build"),
+  "archive/transfer/import/": [...transfer("read", "history", "build"), POINTS],
   "archive/upkeep/live_set.ts": [...RECORDS, POINTS],
   "archive/upkeep/verify/": UPKEEP,
   "archive/upkeep/reclaim/": [...UPKEEP, "archive/upkeep/verify/"],

@@ -48,9 +48,12 @@ import { checkCopy, markLostOnTapes, readBack, secureFound } from "./copy_checks
  * Writes the catalog to the tapes when that is due, or `now`, and records the copies that they have
  * lost. What fails on a tape is an alert.
  */
-export async function tendTapes(archive: Archive, { now = false } = {}): Promise<void> {
+export async function tendTapes(
+  archive: Archive,
+  { now = false, isAwaited = false } = {},
+): Promise<void> {
   for (const target of archive.targets.values()) {
-    await tapesOf(target)?.tend(now);
+    await tapesOf(target)?.tend(now, isAwaited);
     await markLostOnTapes(archive, target).catch((e: unknown) => {
       // `tend` has raised an alert for records that cannot be read.
       if (!(e instanceof TargetError)) throw e;

@@ -8,6 +8,7 @@
 
 import type { Amount } from "../../base/monitor.ts";
 import { isWithin } from "../history/paths.ts";
+import { restorable } from "../../stored/points/restorable.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { type ImportRecord, Imports } from "../../stored/state/imports.ts";
 
@@ -29,6 +30,7 @@ export type Need =
   | "uncopied"
   | "too_few_copies"
   | "restore_point"
+  | "tape_save"
   | "problems"
   | "repeat"
   | "other_import";
@@ -44,11 +46,13 @@ function needOf(
   { ended, checked, problems }: ImportRecord,
   uncopied: Amount,
   safety: Safety,
+  restorableAt: number | null,
 ): Need | null {
   if (ended === null) return "unfinished";
   if (uncopied.files > 0) return "uncopied";
   if (!safety.hasAllCopies) return "too_few_copies";
   if ((safety.newestPoint ?? 0) <= ended) return "restore_point";
+  if ((restorableAt ?? 0) <= ended) return "tape_save";
   return problems > 0 ? "problems" : checked === undefined ? "repeat" : null;
 }
 
@@ -56,10 +60,10 @@ const overlap = (a: string, b: string): boolean =>
   a === "/" || b === "/" || isWithin(a, b) || isWithin(b, a);
 
 export async function importStatuses(archive: Archive, safety: Safety): Promise<ImportStatus[]> {
-  const imports = new Imports(archive), all = [];
+  const imports = new Imports(archive), all = [], { time } = await restorable(archive);
   for (const record of await imports.all()) {
     const uncopied = await imports.uncopied(record.nr);
-    all.push({ record, uncopied, need: needOf(record, uncopied, safety) });
+    all.push({ record, uncopied, need: needOf(record, uncopied, safety, time) });
   }
   const needed = all.filter(({ need }) => need !== null).map(({ record }) => record.scope);
   // What an import found already there may still wait for another source, which can fail.

@@ -29,7 +29,7 @@ import { Condemned } from "../../stored/state/condemned.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";
 import { requireMayMix } from "../../stored/state/unread.ts";
-import { tapesOf } from "../../base/media.ts";
+import { saveOnTapes } from "../../stored/points/restorable.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { requireHeads, segmentsOf } from "../../stored/points/kept.ts";
 import { Gate } from "./gate.ts";
@@ -208,7 +208,7 @@ class Drain {
       return { ...amountOf(moved), left: this.#left };
     }
     await writeFreshPoint(agent);
-    await this.#saveOnTapes();
+    await saveOnTapes(agent);
     await this.#forEach(moved, async (pack) => {
       if (await this.#attemptOn(pack, () => this.#remove(pack))) removed.push(pack);
     });
@@ -327,21 +327,12 @@ class Drain {
         for (const segment of segmentsOf(head)) await readSegment(all.target, segment);
       }
     }
-    await this.#saveOnTapes();
+    await saveOnTapes(agent);
     await requireOwned(agent, name);
     if (last !== undefined) await merge(agent, from, last, baseFor(from, last, true));
     // Segments without a head stay: an agent with the old configuration may be about to store it.
     await removeSuperseded(this.#gate, name);
     return true;
-  }
-
-  /** Until then a tape target's catalog is only on this host's disk. */
-  async #saveOnTapes(): Promise<void> {
-    const { targets, policy } = this.agent;
-    for (const name of policy.catalog.targets) {
-      const failure = await tapesOf(targets.get(name)!)?.tend(true);
-      if (failure) throw failure;
-    }
   }
 
   #waits({ id }: InventoryPack, reason: string): false {

@@ -268,7 +268,8 @@ export class TapeAdmin {
 
   /** Writes a checkpoint, if anything is not on tape. */
   async save(): Promise<boolean> {
-    const isDue = this.shelf.requireRecords().get("unsavedSince") !== null;
+    const records = this.shelf.requireRecords();
+    const isDue = records.get("unsavedSince") !== null || records.isCheckpointLost();
     if (isDue && !this.dryRun) await this.writer.alone(() => this.writer.save());
     return isDue;
   }

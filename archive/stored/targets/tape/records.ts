@@ -360,6 +360,21 @@ export class Records implements Disposable {
     return this.all<{ id: number }>("SELECT ifnull(max(id), 0) AS id FROM held")[0].id;
   }
 
+  /** Whether the cartridge with the last checkpoint was erased, forgotten, or found without its end. */
+  isCheckpointLost(): boolean {
+    const id = this.get("saved")?.cartridge ?? null;
+    return id !== null &&
+      this.cartridges("value ->> 'id' = ?", id).every(({ lostFrom }) => Number.isInteger(lostFrom));
+  }
+
+  /** The highest key with this prefix among the held objects that the last checkpoint has. */
+  lastSaved(prefix: string): string | null {
+    const upTo = this.isCheckpointLost() ? 0 : this.get("saved")?.upTo ?? 0;
+    const sql =
+      "SELECT key FROM held WHERE key >= ? AND key < ? AND +id <= ? ORDER BY key DESC LIMIT 1";
+    return this.all<{ key: string }>(sql, prefix, `${prefix}~`, upTo).at(0)?.key ?? null;
+  }
+
   sizeOf(key: string): number | null {
     if (isPackKey(key)) return this.placeOf(key)?.size ?? null;
     const sql = "SELECT ifnull(length(bytes), 0) AS size FROM held WHERE key = ?";

@@ -323,11 +323,15 @@ export class TapeTarget implements RemovableTarget, Tapes {
     }
   }
 
+  lastSaved(prefix: string): Promise<string | null> {
+    return this.attempt(() => this.shelf.requireRecords().lastSaved(prefix));
+  }
+
   state(): ReturnType<Tapes["state"]> {
     return this.shelf.drives.state();
   }
 
-  tend(now: boolean): Promise<FsError | null> {
+  tend(now: boolean, isAwaited = false): Promise<FsError | null> {
     const { shelf, env: { clock } } = this, failedAt = this.#saveFailedAt;
     if (!now && failedAt !== null && ageOf(clock, failedAt) < SAVE_PAUSE_MS) {
       return Promise.resolve(null);
@@ -335,7 +339,7 @@ export class TapeTarget implements RemovableTarget, Tapes {
     return this.#saving(() => {
       shelf.records.storeNotes();
       shelf.showTroubles();
-      return this.#isSaveDue(now);
+      return this.#isSaveDue(now || isAwaited);
     });
   }
 
@@ -360,6 +364,7 @@ export class TapeTarget implements RemovableTarget, Tapes {
 
   #isSaveDue(now: boolean): boolean {
     const { records, drives } = this.shelf, since = records.get("unsavedSince");
+    if (records.isCheckpointLost()) return true;
     if (since === null) return this.writer.isSavedLongAgo();
     const age = ageOf(this.env.clock, since);
     return now || age >= this.env.saveEveryMs ||

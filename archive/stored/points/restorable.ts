@@ -1,0 +1,85 @@
+/**
+ * Up to when the targets alone give the tree back. A tape target keeps new restore points on its host's
+ * disk at first, so every answer that lets somebody destroy an original has to ask here.
+ *
+ * Invariant: a point counts on tape only when a checkpoint with it was read back from a cartridge.
+ */
+
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { unreadable } from "../../base/first_readable.ts";
+import { tapesOf } from "../../base/media.ts";
+import type { Target } from "../../base/target.ts";
+import { POINTS } from "../catalog/documents.ts";
+import { BASES, readHead } from "../catalog/shelf.ts";
+import type { Archive } from "../state/home.ts";
+import { Imports } from "../state/imports.ts";
+
+export interface Restorable {
+  /** That of the newest restore point that needs no host. Null: there is none, or it is not known. */
+  readonly time: number | null;
+  /** The tape target whose cartridges lack the later points, if there are any. */
+  readonly unsavedOn: string | null;
+}
+
+const catalogTapes = ({ policy, targets }: Archive): Target[] =>
+  policy.catalog.targets.map((name) => targets.get(name)!)
+    .filter((target) => tapesOf(target) !== null || target instanceof ElsewhereTarget);
+
+/** `newest` was read before this call. A host without the drives goes by what the keeper has noted. */
+async function savedTime({ home }: Archive, target: Target, newest: number): Promise<number> {
+  const id = await home.get(`target.${target.name}`), tapes = tapesOf(target);
+  if (tapes === null) return await home.get(`catalog.saved.${id}`) ?? 0;
+  const serial = await home.get("catalog.serial"), tip = await home.get(`chain.${id}`);
+  if (tip === null) return 0;
+  try {
+    const key = await tapes.lastSaved(POINTS.folder) ?? await tapes.lastSaved(BASES);
+    const head = key === null ? null : await readHead(target, key);
+    if (head?.era !== tip.era) return 0;
+    // While nothing changes no point is written, and the last one stays true.
+    return head.id === tip.id && tip.serial === serial ? newest : head.time;
+  } catch (e) {
+    unreadable(e);
+    return 0;
+  }
+}
+
+/** Works on any host, loads no cartridge, and changes nothing. */
+export async function restorable(archive: Archive): Promise<Restorable> {
+  const newest = await archive.home.get("catalog.time");
+  let found: Restorable = { time: newest, unsavedOn: null };
+  for (const target of newest === null ? [] : catalogTapes(archive)) {
+    const time = await savedTime(archive, target, newest!);
+    if (time < (found.time ?? 0)) found = { time: time || null, unsavedOn: target.name };
+  }
+  return found;
+}
+
+/** Afterwards the cartridges have all points that their targets list. It needs the host of the drives. */
+export async function saveOnTapes(archive: Archive): Promise<void> {
+  for (const target of catalogTapes(archive)) {
+    const failure = await tapesOf(target)?.tend(true);
+    if (failure) throw failure;
+  }
+}
+
+/** Whether the source of an import waits for points that are not on tape. */
+export async function isSaveAwaited(archive: Archive): Promise<boolean> {
+  const { time, unsavedOn } = await restorable(archive);
+  if (unsavedOn === null) return false;
+  const imports = new Imports(archive), newest = (await archive.home.get("catalog.time"))!;
+  for (const { nr, ended } of await imports.all()) {
+    const isUnsaved = ended !== null && ended >= (time ?? 0) && ended < newest;
+    if (isUnsaved && (await imports.uncopied(nr)).files === 0) return true;
+  }
+  return false;
+}
+
+/** Tells the other hosts how far the cartridges are. */
+export async function noteSaved(archive: Archive): Promise<void> {
+  const { home } = archive;
+  for (const target of catalogTapes(archive).filter(tapesOf)) {
+    const key = `catalog.saved.${await home.get(`target.${target.name}`)}` as const;
+    const time = await savedTime(archive, target, await home.get("catalog.time") ?? 0);
+    if (time !== (await home.get(key) ?? 0)) await home.set(key, time);
+  }
+}
