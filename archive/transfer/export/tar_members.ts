@@ -62,6 +62,19 @@ export function memberOf(path: string, record: InodeRecord): tar.Member {
   };
 }
 
+/**
+ * What must come before the contents of a directory with a default ACL. bsdtar drops that ACL if the
+ * directory exists already with its final mode, so the first member makes it. The second takes the ACL
+ * back for GNU tar, under which the files would inherit it.
+ */
+export function earlyMembersOf(path: string, record: InodeRecord): tar.Member[] {
+  // Any other mode differs from the one that bsdtar gives to a missing directory.
+  if (path === "" || (record.mode & 0o700) !== 0o700) return [];
+  const member = { ...memberOf(path, record), xattrs: [] };
+  const records = member.records!.filter(([key]) => key === ACL_KEYS.get(DEFAULT_ACL));
+  return records.length === 0 ? [] : [{ ...member, records }, { ...member, records: [] }];
+}
+
 /** A further name of the member `first`. Some programs set the fields again, so it has them too. */
 export const hardLinkOf = (path: string, first: tar.Member): tar.Member => (
   { ...first, path, type: undefined, linkTo: first.path }

@@ -28,7 +28,7 @@ import { isFile } from "../../stored/state/inodes.ts";
 import { filesOf, type Job, knownChecksum } from "./job.ts";
 import type { Read } from "./schedule.ts";
 import { BufferedSink, type Sink } from "./streams.ts";
-import { hardLinkOf, memberOf } from "./tar_members.ts";
+import { earlyMembersOf, hardLinkOf, memberOf } from "./tar_members.ts";
 
 const MEMORY_BYTES = 8 << 20;
 const ZEROS = new Uint8Array(1 << 20), NOTHING = new Uint8Array(0);
@@ -100,6 +100,12 @@ export class TarWriter implements Disposable {
 
   async run(): Promise<void> {
     const { job } = this, { plan, schedule, outcomes } = job;
+    for (const { path, item } of plan.directories("parents first")) {
+      await job.pause();
+      for (const member of item ? earlyMembersOf(path, item.record) : []) {
+        await this.#out.write(headerOf(member));
+      }
+    }
     for (const file of filesOf(job)) {
       await job.pause();
       if (file.item.pieces!.length > 0) schedule.add(file);
