@@ -114,7 +114,8 @@ export async function* linesOf(list: List, encoding = "utf-8"): AsyncIterable<Li
 }
 
 /** What else a line can mean: with Windows' backslashes or quotes, or with the Unicode forms of a Mac. */
-function otherSpellingsOf(path: string): string[] {
+export function otherSpellingsOf(path: string): string[] {
+  if (!/[^!-~]|["\\]/.test(path)) return [];
   const bare = path.trim().replace(/^"(.+)"$/s, "$1");
   const all = [...new Set([path, bare, bare.replaceAll("\\", "/")])].flatMap((one) => {
     let respelt = 0;
@@ -132,8 +133,9 @@ export async function spellingOf(
   path: string,
   where: string,
   exists: (path: string) => boolean | Promise<boolean>,
+  others: readonly string[] = otherSpellingsOf(path),
 ): Promise<string> {
-  const others = /[^!-~]|["\\]/.test(path) ? otherSpellingsOf(path) : [], found: string[] = [];
+  const found: string[] = [];
   if (others.length === 0 || await exists(path)) return path;
   for (const other of others) if (await exists(other)) found.push(other);
   if (found.length <= 1) return found[0] ?? path;

@@ -14,7 +14,7 @@ import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText, printable } from "../../format/text.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { envOf, type HostEnv, openEnv } from "../../archive/host/env.ts";
-import { type ListOption, withListed } from "./path_list.ts";
+import { type ListOption, spellingsOf, withListed } from "./path_list.ts";
 import { shownPath, volumePath } from "../../archive/host/paths.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
@@ -81,7 +81,7 @@ export async function restorePaths(
     at = options.at === undefined ? undefined : timeOption("at", options.at);
   const share = options.share === undefined ? undefined : shareOf(options.share);
   const since = options.since === undefined ? 0 : timeOption("since", options.since);
-  const listed = await withListed(given, options, { mayBeGone: true });
+  const absent: string[] = [], listed = await withListed(given, options, absent);
   if (listed.length === 0 && !all && !options.dropped) {
     return report.note("the list is empty: nothing is restored");
   }
@@ -107,7 +107,8 @@ export async function restorePaths(
   const first = options.first?.map((path) => volumePath(env, path));
   if (at !== undefined) report.result(null, `going back to ${timeText(at)}`);
   if (!dryRun) report.showProgress("restored");
-  const request = { paths, lastStates, all, at, to, from, thaw, dryRun, first, share };
+  const spellings = spellingsOf(absent, (path) => volumePath(env, path));
+  const request = { paths, spellings, lastStates, all, at, to, from, thaw, dryRun, first, share };
   const result = await restore(env, request, (event) => {
     if (event.kind === "restored" && !dryRun) return;
     const path = event.path === null ? null : shownPath(env, event.path);

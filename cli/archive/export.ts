@@ -14,7 +14,7 @@ import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "../../archive/host/env.ts";
 import { temporarySpool } from "./export_spool.ts";
 import { OutputFile } from "./output_file.ts";
-import { type ListOption, withListed } from "./path_list.ts";
+import { type ListOption, spellingsOf, withListed } from "./path_list.ts";
 import { archivedPath } from "../../archive/host/paths.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
@@ -74,7 +74,7 @@ export async function exportTo(
   if (from !== undefined && !config.targets.has(from)) {
     throw invalidValue(`unknown target '${from}'; ${suggestion(from, [...config.targets.keys()])}`);
   }
-  const listed = await withListed(given, options, { mayBeGone: true });
+  const absent: string[] = [], listed = await withListed(given, options, absent);
   if (listed.length === 0 && options.filesFrom !== undefined) {
     return report.note("the list is empty: nothing is exported");
   }
@@ -102,6 +102,7 @@ export async function exportTo(
   if (!dryRun) report.showProgress("restored");
   const request = {
     paths,
+    spellings: spellingsOf(absent, (path) => archivedPath(config, path)),
     at,
     from,
     thaw,

@@ -1,6 +1,7 @@
 /** The paths of a command: its arguments, and those of `--files-from`. */
 
-import { linesOf, type List, spellingOf } from "../../archive/base/lists.ts";
+import { survivable } from "../../archive/base/errors.ts";
+import { linesOf, type List, otherSpellingsOf, spellingOf } from "../../archive/base/lists.ts";
 import { errnoOfCall } from "../../archive/stored/targets/disk_file.ts";
 import { strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -22,18 +23,41 @@ export const listAt = (option: string, path: string, name = path): List => ({
   },
 });
 
-/** `mayBeGone`: the paths need not exist, so only `# ` tells a comment from a name such as `#draft#`. */
+/**
+ * With `absent`, the paths need not exist, so only `# ` tells a comment from a name such as `#draft#`.
+ * It gets the lines that name nothing now, whose spelling only the archive can tell.
+ */
 export async function withListed(
   paths: readonly string[],
   { filesFrom }: ListOption,
-  { mayBeGone = false } = {},
+  absent?: string[],
 ): Promise<readonly string[]> {
   if (filesFrom === undefined) return paths;
   const list = listAt("--files-from", filesFrom), all = [...paths];
   for await (const { text, nr, isExact } of linesOf(list)) {
     const path = isExact ? text : await spellingOf(text, `${list.name}:${nr}`, exists);
-    const isComment = !isExact && (mayBeGone ? /^#+(\s|$)/ : /^#/).test(path) && !exists(path);
-    if (!isComment) all.push(path);
+    const isComment = !isExact && (absent ? /^#+(\s|$)/ : /^#/).test(path) && !exists(path);
+    if (isComment) continue;
+    all.push(path);
+    if (absent && !isExact && !exists(path)) absent.push(path);
   }
   return all;
+}
+
+/** What else the lines can mean. `inVolume` gives a path from the volume's root, or throws. */
+export function spellingsOf(
+  lines: readonly string[],
+  inVolume: (path: string) => string,
+): Map<string, string[]> {
+  const unlessOutside = (path: string) => {
+    try {
+      return [inVolume(path)];
+    } catch (e) {
+      return survivable(e) && [];
+    }
+  };
+  return new Map(lines.flatMap((line) => {
+    const others = new Set(otherSpellingsOf(line).flatMap(unlessOutside));
+    return others.size === 0 ? [] : [[inVolume(line), [...others]]];
+  }));
 }

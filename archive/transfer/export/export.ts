@@ -15,7 +15,7 @@ import { ChecksumList, type Sink } from "./streams.ts";
 import { TarWriter } from "./tar_writer.ts";
 import { TreeWriter } from "./tree_writer.ts";
 
-export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "thaw"> {
+export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "thaw" | "spellings"> {
   /** From the volume's root. None means all. */
   readonly paths: readonly string[];
   /** A directory, or what takes a tar stream. Null in a dry run. */

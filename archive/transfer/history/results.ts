@@ -2,6 +2,8 @@
 
 export interface RestoreRequest {
   readonly paths?: readonly string[] | undefined;
+  /** For some of `paths`: what else is tried if the archive has no such path. */
+  readonly spellings?: ReadonlyMap<string, readonly string[]> | undefined;
   readonly all?: boolean | undefined;
   /** For some of `paths`: what is to come back there. It may have had another path then. */
   readonly lastStates?: ReadonlyMap<string, LastState> | undefined;

@@ -1,6 +1,7 @@
 /** Makes the plan of a restore or an export, and tells what the archive lacks for it. */
 
 import { gapText } from "../../stored/catalog/gaps.ts";
+import { spellingOf } from "../../base/lists.ts";
 import type { TimeZone } from "../../base/policy/times.ts";
 import type { Point } from "../history/history.ts";
 import type { Reading } from "../history/inventory.ts";
@@ -17,7 +18,7 @@ async function planAll(
   planning: Planning,
   paths: readonly string[],
   zone: TimeZone,
-  lastStates: RestoreRequest["lastStates"],
+  { lastStates, spellings }: Pick<RestoreRequest, "lastStates" | "spellings">,
 ): Promise<number | null> {
   const { inventory: { history }, plan, at, tell } = planning, used: Point[] = [];
   const points = new Map(lastStates && history.points.from().map((point) => [point.id, point]));
@@ -26,7 +27,12 @@ async function planAll(
     used.push(
       ...await (point ? planInode(planning, path, point, last.ino) : planPath(planning, path)),
     );
-    if (plan.typeAt(path) !== null) continue;
+    const isArchived = async (spelling: string) => {
+      if (spelling !== path) used.push(...await planPath(planning, spelling));
+      return plan.typeAt(spelling) !== null;
+    };
+    const meant = await spellingOf(path, "the list", isArchived, spellings?.get(path) ?? []);
+    if (plan.typeAt(meant) !== null) continue;
     const message = `not in the archive${at === undefined ? "" : " at that time"}`;
     tell({ kind: "failed", path, message });
   }
@@ -53,7 +59,7 @@ async function planAll(
 export function planPaths(
   reading: Reading,
   paths: readonly string[],
-  request: Pick<RestoreRequest, "at" | "from" | "lastStates">,
+  request: Pick<RestoreRequest, "at" | "from" | "lastStates" | "spellings">,
 ): Promise<Consulted<{ plan: Plan; pointTime: number | null }>> {
   const { env } = reading;
   const replays = paths.includes("") || request.from !== undefined;
@@ -63,6 +69,6 @@ export function planPaths(
     const pause = () => ++phase.count % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
     const plan = new Plan(inventory.tables), late = new LateHistories(inventory, tell);
     const planning = { inventory, plan, late, at: request.at, tell, pause };
-    return { plan, pointTime: await planAll(planning, paths, env.zone, request.lastStates) };
+    return { plan, pointTime: await planAll(planning, paths, env.zone, request) };
   });
 }
