@@ -190,8 +190,11 @@ async function serveInBackground(params: MountParams): Promise<never> {
         told = true;
         clearInterval(watch);
         libc.setsid();
+        // First, since our starter goes on as soon as it hears that we are ready.
+        letGoOf(inherited.filter((fd) => fd > 2));
+        Deno.chdir("/");
         printLine("ready");
-        leaveTerminal(inherited);
+        letGoOf(standardStreams());
       },
     });
   } catch (e) {
@@ -209,12 +212,8 @@ async function serveInBackground(params: MountParams): Promise<never> {
   Deno.exit(0);
 }
 
-/**
- * Lets go of standard input, output and error, of which the runtime holds copies in every isolate,
- * and of what else was inherited: whoever waits for the end of our output, or for a lock that our
- * starter held, must not wait for the end of the mount.
- */
-function leaveTerminal(inherited: readonly number[]): void {
+/** Standard input, output and error, with the copies that the runtime holds in every isolate. */
+function standardStreams(): number[] {
   const link = (fd: number): string => {
     try {
       return Deno.readLinkSync(`/proc/self/fd/${fd}`);
@@ -224,9 +223,14 @@ function leaveTerminal(inherited: readonly number[]): void {
   };
   const standard = new Set([0, 1, 2].map(link));
   standard.delete("");
-  const copies = openDescriptors()
-    .filter((fd) => standard.has(link(fd)));
+  return openDescriptors().filter((fd) => standard.has(link(fd)));
+}
+
+/**
+ * Whoever waits for the end of our output, or for a lock that our starter held, must not wait for the
+ * end of the mount.
+ */
+function letGoOf(descriptors: readonly number[]): void {
   const nowhere = libc.open(cString("/dev/null"), O_RDWR, 0);
-  for (const fd of [...copies, ...inherited]) libc.dup2(nowhere, fd);
-  Deno.chdir("/");
+  for (const fd of descriptors) libc.dup2(nowhere, fd);
 }

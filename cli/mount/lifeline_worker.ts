@@ -5,7 +5,7 @@
  */
 
 import { closeFd, errno } from "../../fs/sys/libc.ts";
-import { openDescriptors } from "../../fs/sys/programs.ts";
+import { inheritedDescriptors, openDescriptors } from "../../fs/sys/programs.ts";
 
 const { symbols: calls } = Deno.dlopen("libc.so.6", {
   unshare: { parameters: ["i32"], result: "i32" },
@@ -29,6 +29,8 @@ scope.onmessage = ({ data: kept }) => {
   calls.sigfillset(signals);
   calls.sigprocmask(SIG_BLOCK, signals, null);
   if (calls.unshare(CLONE_FILES) !== 0) return scope.postMessage(errno());
+  // Before the answer, so that a lock of the mount's starter is free when the mount is ready.
+  for (const fd of inheritedDescriptors()) if (fd > 2) closeFd(fd);
   const copies = openDescriptors().filter((fd) => fd !== kept);
   scope.postMessage(0);
   for (const fd of copies) closeFd(fd);
