@@ -227,6 +227,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
       ino,
       offset: iblock * SM_SIZE,
       needsAll: needsAll ?? ops.some((op) => op !== "read"),
+      ...ops.some((op) => op !== "read") && { isWriter: true },
       uid: uid ?? null,
     }));
   }

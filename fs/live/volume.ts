@@ -168,6 +168,8 @@ export interface DataWaiter {
   readonly offset: number;
   /** One of them goes on only when the whole file is online, as a writer does. */
   readonly needsAll: boolean;
+  /** One of them writes to the file, or changes its size. */
+  readonly isWriter?: boolean;
   /** The user of the first one. Null where the mount does not tell. */
   readonly uid: number | null;
 }

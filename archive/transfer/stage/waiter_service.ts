@@ -1,8 +1,8 @@
 /**
  * Serves the programs that wait for offline data.
  *
- * Invariant: a waiter gets an error only when no copy can ever serve it, or when a rule refuses it. For
- * a target that is away, a pack that thaws or a full device it goes on waiting.
+ * Invariant: a waiter gets an error only when no copy can ever serve it, when a rule refuses it, or when
+ * it writes and no room can come. For a target that is away or a pack that thaws it goes on waiting.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
@@ -250,7 +250,10 @@ export class WaiterService {
     return result !== "later";
   }
 
-  /** A program whose own open files hold the room would wait for itself, so it fails as a writer does. */
+  /**
+   * A writer waits for room no longer than `write_wait`. So does the reader of a file that is open for
+   * writing, since its own open files may hold the room.
+   */
   async #waitsInVain({ agent, wait, file }: Case, failure: FsError | null): Promise<boolean> {
     const { clock, policy, targets, destinations } = agent, now = clock.now();
     const lacksOnlyRoom = failure instanceof NoRoomError && !failure.isPassing &&
@@ -258,7 +261,7 @@ export class WaiterService {
     // The time of a thaw or an outage before that does not count.
     wait.lacksRoomSince = lacksOnlyRoom ? wait.lacksRoomSince ?? now : undefined;
     return lacksOnlyRoom && now - wait.lacksRoomSince! >= policy.writeWaitMs &&
-      await isOpenForWriting(agent, file);
+      (wait.waiter.isWriter || await isOpenForWriting(agent, file));
   }
 
   /** Stages as much of the file as the waiter and the rule call for. Returns the failure. */

@@ -108,8 +108,15 @@ const covers = ({ range }: Recall, { offset, needsAll }: Waiter): boolean =>
   needsAll || (offset >= range.offset && offset < endOf(range));
 
 /** The block that a writer waits for moves on while its wait lasts. */
-const keyOf = ({ ino, offset, needsAll }: Waiter): string =>
-  needsAll ? `${ino}` : `${ino} ${offset}`;
+const keyOf = ({ ino, offset, needsAll, isWriter }: Waiter): string =>
+  needsAll ? `${ino}` : `${ino} ${isWriter ? "writer" : offset}`;
+
+/**
+ * A truncation needs all the data that it keeps at one time. Once it has to go back to a part that was
+ * released again, further parts would be fetched for ever, so it gets the whole file or nothing.
+ */
+const hasLostParts = (wait: Wait, { isWriter, offset }: Waiter): boolean =>
+  isWriter === true && (wait.waiter.needsAll || offset < wait.waiter.offset);
 
 export class Waits {
   #waits = new Map<string, Wait>();
@@ -143,8 +150,9 @@ export class Waits {
   update(waiters: readonly Waiter[], now: number): Wait[] {
     const listed = new Map(waiters.map((waiter) => [keyOf(waiter), waiter]));
     this.#waits = new Map(this.#waits.entries().filter(([key]) => listed.has(key)));
-    for (const [key, waiter] of listed) {
-      const wait = this.#waits.get(key) ?? { waiter, since: now, nextTry: now };
+    for (const [key, seen] of listed) {
+      const wait = this.#waits.get(key) ?? { waiter: seen, since: now, nextTry: now };
+      const waiter = hasLostParts(wait, seen) ? { ...seen, needsAll: true } : seen;
       this.#waits.set(key, Object.assign(wait, { waiter }));
       const recall = this.recallFor(waiter);
       if (recall !== undefined && !recall.neighbour) recall.last = { waiter, at: now };

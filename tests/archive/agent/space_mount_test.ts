@@ -92,3 +92,16 @@ hostsTest(
     await leaveClean(hosts);
   },
 );
+
+adminTest(
+  "truncate of a released file that cannot fit gets ENOSPC, although it opens nothing",
+  BEGINNING + String.raw`
+  printf '[[rule]]\npath = "kept"\nrelease = false\n[[rule]]\n' >>$TOML; sed -i '1i write_wait = "1s"' $TOML
+  archive init; head -c 50M /dev/zero >$MNT/old; archive release --wait $MNT/old; sync -f $MNT
+  eventually 'fallocate -l 60M $MNT/kept'; start_keeper
+  fails 1 'No space left' python3 -c "import os; os.truncate('$MNT/old', 40 << 20)"
+  is "$(stat -c %s $MNT/old)" $((50 << 20))
+  python3 -c "import os; os.truncate('$MNT/old', 1 << 20)"
+  stop_agent; down`,
+  SMALL,
+);
