@@ -80,6 +80,7 @@ export class Proofs {
     const tapes = targets.filter(({ readCost }) =>
       readCost === "cartridge" && info.offlineBlocks === 0
     );
+    let areAllRead = true;
     for (const piece of membersOf(shared)) {
       const record = (await copies.records.get(piece.pack))!;
       let wasRead = false, doubt: string | null = null;
@@ -102,7 +103,10 @@ export class Proofs {
         if (doubt !== null && !copies.isVerified(name, await copies.records.get(piece.pack))) break;
       }
       if (doubt !== null) return doubt;
+      // No later release would read a cold copy either.
+      areAllRead &&= wasRead || targets.every(({ readCost }) => readCost !== "cartridge");
     }
+    if (!areAllRead) return null;
     await changeAll(agent.volume, [{ ino: info.ino, set: [[READ_BACK, version]] }])
       .catch(nullFor(ENOSPC));
     return null;
