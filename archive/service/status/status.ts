@@ -1,7 +1,8 @@
 /** How the archive and single files stand, read from the volume and the targets. Nothing is written. */
 
+import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { Position } from "../../../fs/live/volume.ts";
+import type { Position, Volume } from "../../../fs/live/volume.ts";
 import { type ImportStatus, importStatuses } from "../../transfer/import/status.ts";
 import { newestPointTime } from "../../stored/points/point.ts";
 import { survivable } from "../../base/errors.ts";
@@ -85,6 +86,8 @@ export interface ArchiveStatus extends Health {
   readonly incompletePacks: number;
   /** They are on all of their targets, and were not read back since a restore. */
   readonly unreadPacks: number;
+  /** Of those that had to be looked at. */
+  readonly unreadableInodes: number;
   readonly rules: RulesStatus;
   readonly arePinsApplied: boolean;
   readonly newestPoint: number | null;
@@ -165,6 +168,32 @@ export async function uncopied(
 
 /** `host`: this one's name, by which its agent is known among those of other nodes. */
 export async function archiveStatus(archive: Archive, host?: string): Promise<ArchiveStatus> {
+  const unreadable = new Set<number>();
+  const volume = notingUnreadable(archive.volume, unreadable);
+  return { ...await readStatus({ ...archive, volume }, host), unreadableInodes: unreadable.size };
+}
+
+/** Each part of the status skips the inodes that it cannot read. They are noted here, for all parts. */
+function notingUnreadable(volume: Volume, unreadable: Set<number>): Volume {
+  const describe: Volume["describe"] = async (inos, xattr) => {
+    const all = await volume.describe(inos, xattr);
+    all.forEach((one, i) =>
+      one instanceof FsError && one.errno !== ENOENT && unreadable.add(inos[i])
+    );
+    return all;
+  };
+  return new Proxy(volume, {
+    get(_, key: keyof Volume) {
+      const member = key === "describe" ? describe : volume[key];
+      return typeof member === "function" ? member.bind(volume) : member;
+    },
+  });
+}
+
+async function readStatus(
+  archive: Archive,
+  host?: string,
+): Promise<Omit<ArchiveStatus, "unreadableInodes">> {
   const { volume, policy } = archive;
   await volume.sync();
   const targets = await Promise.all(

@@ -271,13 +271,18 @@ export const REASONS: readonly Reason[] = [
   {
     id: "unchecked",
     level: "warning",
-    text: ({ offline, targets, rules, arePinsApplied, unreadPacks, isVolumeDamaged }) =>
+    text: (
+      { offline, targets, rules, arePinsApplied, unreadPacks, unreadableInodes, isVolumeDamaged },
+    ) =>
       joined([
         ...offline.isPartial || targets.some(({ state }) => state === "unknown")
           ? ["the keeper has yet to check that all offline files have a copy"]
           : [],
         ...isVolumeDamaged === null
           ? ["the data device does not tell whether the volume is damaged"]
+          : [],
+        ...unreadableInodes > 0
+          ? [`${count(unreadableInodes, "inode")} cannot be read: run \`scoutfs status\``]
           : [],
         ...rules.areApplied ? [] : ["the keeper has yet to apply these rules to all files"],
         ...arePinsApplied ? [] : ["the keeper has yet to apply a changed pin to its files"],
