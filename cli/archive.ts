@@ -124,10 +124,12 @@ function fileCommands(c: Command, perform: Perform): void {
   )
     .argument("<original>", "a file or directory anywhere else")
     .argument("<path>", "its counterpart in the volume; nothing is staged")
+    .option("--other-storage", "you know that the original's filesystem does not show the volume")
+    .option(...SERVER)
     .addHelpText("after", "\nExit status: 0 only if all is equal and has all its copies.")
-    .action((original, path) => {
+    .action((original, path, o) => {
       const work: Work = async (r) =>
-        (await import("./archive/compare.ts")).compare(r, original, path);
+        (await import("./archive/compare.ts")).compare(r, original, path, o);
       return perform(work, work);
     });
   c.command("rescan").description("Apply changed rules to all files; it may order thaws").option(

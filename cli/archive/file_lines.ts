@@ -1,22 +1,15 @@
 /** The status of a file as text. */
 
+import { copiesText, SAFETY_TEXT } from "../../archive/stored/copies/safety_text.ts";
 import type { FileStatus } from "../../archive/service/status/status.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import type { OwnStatus } from "../../archive/host/client/user_file_status.ts";
 
 type Judged = Pick<FileStatus, "safety" | "copies">;
 
-const SAFETY = {
-  safe: null,
-  unknown: "not known",
-  short: "short of copies",
-  lost: "lost: no good copy is known",
-};
-
-export const safetyRows = ({ copies, safety }: Judged) => ({
-  copies: copies.map(({ target, state }) => `${target} (${state})`).join(", ") || "none",
-  safety: SAFETY[safety],
-});
+export const safetyRows = ({ copies, safety }: Judged) => (
+  { copies: copiesText(copies), safety: SAFETY_TEXT[safety] }
+);
 
 /** A stamp says only that a copy was once made. */
 function copiedText({ pieces, safety, copies = [] }: OwnStatus & Partial<Judged>): string {

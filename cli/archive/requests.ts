@@ -7,6 +7,7 @@ import {
   type RequestedFile,
   type RequestStatus,
 } from "../../archive/service/requests/api.ts";
+import { MISSING, readinessOf } from "../../archive/service/requests/readiness.ts";
 import { isDirectory, isFile } from "../../archive/stored/state/inodes.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { jsonText } from "../../format/text.ts";
@@ -32,12 +33,6 @@ import { requestJson, requestLines, requestTable } from "./request_lines.ts";
 import { urlOf } from "./server_url.ts";
 
 const HINT_AFTER_MS = 5000, AGENT_POLL_MS = 500;
-
-const MISSING = {
-  released: "it has since been released",
-  removed: "it has since been removed or replaced",
-  unreadable: "its inode cannot be read",
-};
 
 /** The state of a file now, where its request has only recorded that it arrived. */
 const presentState = ({ state, reason, missing }: RequestedFile) =>
@@ -143,6 +138,7 @@ export async function stage(report: Report, paths: readonly string[], options: S
         terms,
       );
       report.result(requestJson(status), status.id);
+      warnOfSkipped(report, status);
       continue;
     }
     const asked = [...askedOf(report, connection, given)];
@@ -158,6 +154,7 @@ export async function stage(report: Report, paths: readonly string[], options: S
       );
     await undoneAtSignal(async () => {
       const status = await whenAgentRuns(report, submit, needsNoAgent);
+      if (status?.keepMs) warnOfSkipped(report, status);
       if (status !== null) await stageNow(report, connection, status, outcomes);
     }, async () => {
       if (submitted !== null) await requests.forget((await submitted).id);
@@ -206,9 +203,9 @@ async function stageNow(
 /** Shows the progress of a request until it is over. */
 async function follow(report: Report, requests: Connection["requests"], id: string) {
   const { monitor } = report, began = performance.now();
-  let last: RequestStatus | null = null, hinted: string | null = null;
+  let hinted: string | null = null;
   report.showProgress("staged");
-  for await (last of watch(requests, id)) {
+  for await (const last of watch(requests, id)) {
     if (last !== null) Object.assign(monitor.done.staged, last.online);
     monitor.expected = last?.asked ?? null;
     const hint = last?.obstacle
@@ -220,7 +217,6 @@ async function follow(report: Report, requests: Connection["requests"], id: stri
     report.note(last?.obstacle ? `waiting: ${last.obstacle}` : "waiting for the agent");
     hinted = hint;
   }
-  return last!;
 }
 
 export async function showRequests(
@@ -248,31 +244,24 @@ export async function showRequests(
 /** The exit status is 0 only if all files are online now, and the hold has not expired. */
 export async function wait(report: Report, id: string, options: ServerOption): Promise<void> {
   await using connection = await reach(report, options);
-  const status = await follow(report, connection.requests, id);
-  const { state, asked, online, failed, keepMs } = status;
+  await follow(report, connection.requests, id);
+  const { status, shortfall } = await readinessOf(patient(connection.requests), id);
   report.result(requestJson(status), ...requestLines(status));
-  if (state === "cancelled") report.problem(`request ${id} was cancelled`);
-  else if (failed.files > 0) report.problem(`${failed.files} of ${asked.files} files have failed`);
-  else if (online.files < asked.files) {
-    report.problem(
-      `${asked.files - online.files} of ${asked.files} files were cancelled or removed`,
-    );
-  } else if (state === "expired" && keepMs > 0) {
-    report.problem(`the hold of request ${id} has ended, and its files may be offline again`);
-  } else await reportMissing(report, connection, id);
+  warnOfSkipped(report, status);
+  if (shortfall !== null) report.problem(shortfall);
 }
 
-/** A request's status counts the files that have arrived, whatever has become of them since. */
-async function reportMissing(report: Report, { requests }: Connection, id: string): Promise<void> {
-  let count = 0, first: string | undefined;
-  for await (const { path, missing } of patient(requests).files(id)) {
-    if (!missing) continue;
-    count++;
-    first ??= `${path}: ${MISSING[missing]}`;
+/** A job may well read the files behind them. */
+function warnOfSkipped(report: Report, { skipped }: RequestStatus): void {
+  if (skipped?.directories) {
+    report.note(
+      `warning: listed directories are left out (${skipped.directories}): -r takes their files`,
+    );
   }
-  if (first === undefined) return;
-  const more = `, and ${count - 1} more: see \`scoutfs archive requests --files ${id}\``;
-  report.problem(`not all files are online any more: ${first}${count > 1 ? more : ""}`);
+  if (skipped?.links) {
+    const advice = "`find -L DIRECTORY -type f` lists their files for --files-from";
+    report.note(`warning: symbolic links are left out (${skipped.links}): ${advice}`);
+  }
 }
 
 export async function cancel(

@@ -70,7 +70,7 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/upkeep/live_set.ts": [...RECORDS, POINTS],
   "archive/upkeep/verify/": UPKEEP,
   "archive/upkeep/reclaim/": [...UPKEEP, "archive/upkeep/verify/"],
-  "archive/service/query/": transfer(...STAGING, "history"),
+  "archive/service/query/": [...transfer(...STAGING, "history"), POINTS],
   "archive/service/requests/": [...transfer(...STAGING, "nodes"), "archive/service/query/"],
   "archive/service/status/": [...WORK, ...archive("service/query/", "service/requests/")],
   "archive/service/serve/": [...transfer(...STAGING), "archive/service/"],

@@ -2,6 +2,7 @@
 
 import { basename, dirname, resolve } from "node:path";
 import { survivable } from "../../base/errors.ts";
+import type { Counterpart, NoCounterpart } from "../../service/query/counterparts.ts";
 import type { Question, Send, ShownSafety } from "../../service/query/question.ts";
 import { EACCES, EAGAIN, EINVAL, ENOENT, ENOTDIR } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -31,9 +32,13 @@ export function physical(path: string): string {
 
 export const isVolume = ({ type }: MountEntry): boolean => /(^|\.)scoutfs$/.test(type);
 
-export function volumeOf(path: string): MountEntry | undefined {
-  const mount = mountTable().filter(({ target }) => isBelow(path, target))
+/** Of a `physical` path. */
+export const mountOf = (path: string): MountEntry =>
+  mountTable().filter(({ target }) => isBelow(path, target))
     .reduce((a, b) => b.target.length >= a.target.length ? b : a);
+
+export function volumeOf(path: string): MountEntry | undefined {
+  const mount = mountOf(path);
   return isVolume(mount) ? mount : undefined;
 }
 
@@ -91,16 +96,28 @@ export function ask(
   return asUser(report, path ?? ".", question, to(path ?? "."));
 }
 
+/** The agent takes only a few questions of each user at once. Returns the failure. */
+async function askInTurn(report: Context, path: string, question: PathlessQuestion, to: Receiver) {
+  for (let tries = 1;; tries++) {
+    const failure = await ask(report, path, question, to).catch(survivable);
+    if (failure?.errno !== EAGAIN || tries === BUSY_TRIES) return failure ?? null;
+    await pause(BUSY_MS);
+  }
+}
+
 /** What the judge says of inodes of the volume that has `path`, and why it has not said all. */
 export async function askSafety(report: Context, path: string, inos: number[]) {
   const judged = new Map<number, ShownSafety>();
   const keep: Send = (reply) => void ("safety" in reply && judged.set(reply.ino, reply));
-  const attempt = () => ask(report, path, { kind: "safety", inos }, () => keep).catch(survivable);
-  let failure = await attempt();
-  // The agent takes only a few questions of each user at once.
-  for (let tries = 1; failure?.errno === EAGAIN && tries < BUSY_TRIES; tries++) {
-    await pause(BUSY_MS);
-    failure = await attempt();
-  }
-  return { judged, failure: failure ?? null };
+  return { judged, failure: await askInTurn(report, path, { kind: "safety", inos }, () => keep) };
+}
+
+export async function askCounterparts(report: Context, path: string, names: string[]) {
+  const all: (Counterpart | NoCounterpart)[] = [];
+  const failure = await askInTurn(report, path, { kind: "counterparts", names }, () => {
+    all.length = 0;
+    return (reply) => void ("counterpart" in reply && all.push(reply.counterpart));
+  });
+  if (failure) throw new FsError(failure.errno, `copies are not known: ${failure.message}`);
+  return all;
 }

@@ -8,6 +8,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { type IncomingMessage, request as plainRequest } from "node:http";
 import { request as tlsRequest } from "node:https";
 import { rootCertificates } from "node:tls";
+import type { Counterpart, NoCounterpart } from "../../service/query/counterparts.ts";
 import type {
   AskedPath,
   RequestedFile,
@@ -112,6 +113,11 @@ export class RemoteArchive implements Requests {
     return this.#items("POST", `${OWN}/status`, {
       paths: paths.map((path) => askedOf(path, false)),
     });
+  }
+
+  counterparts(top: string, names: readonly string[]): Promise<(Counterpart | NoCounterpart)[]> {
+    const question = { kind: "counterparts", path: askedOf(top, false).path, names };
+    return Array.fromAsync(this.#items("POST", `${OWN}/counterparts`, question));
   }
 
   async #value<T>(method: Method, path: string, body?: object): Promise<T> {

@@ -3,7 +3,9 @@
 import { Monitor } from "../../base/monitor.ts";
 import { pushed } from "../../base/pushed.ts";
 import type { Filter } from "../../service/query/question.ts";
-import type { AskedPath, RequestStatus } from "../../service/requests/api.ts";
+import type { AskedPath } from "../../service/requests/api.ts";
+import { readinessOf } from "../../service/requests/readiness.ts";
+import { patient } from "./patient_requests.ts";
 import { EPERM } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -69,9 +71,8 @@ export async function openClient(path: string, config: string): Promise<ArchiveC
       }
     },
     async wait(id, { signal } = {}) {
-      let last: RequestStatus | null = null;
-      for await (last of watch(requests, id, signal));
-      return last!;
+      for await (const _ of watch(requests, id, signal));
+      return (await readinessOf(patient(requests), id)).status;
     },
     cancel: (id) => requests.cancel(id),
     status: (paths, { signal } = {}) =>

@@ -64,7 +64,10 @@ export interface ArchiveClient extends AsyncDisposable {
   request(id: string): Promise<RequestStatus>;
   requests(): Promise<RequestStatus[]>;
   requestedFiles(id: string, options?: Abortable): AsyncIterable<RequestedFile>;
-  /** Resolves when the request is over. Look at `failed` and `state` to learn how it went. */
+  /**
+   * Resolves when the request is over. Look at `asked`, `failed` and `state` to learn how it went. A file
+   * that has arrived, and is not online any more, counts as failed.
+   */
   wait(id: string, options?: Abortable): Promise<RequestStatus>;
   /** Ends the request and its hold. */
   cancel(id: string): Promise<void>;

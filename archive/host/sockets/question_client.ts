@@ -11,7 +11,11 @@ import { runtimeDir } from "../../../fs/sys/host_dirs.ts";
 import type { MountEntry } from "../../../fs/sys/mount_table.ts";
 import { answersTo, connection, type Failure } from "./socket_client.ts";
 
-const SILENCE_MS = 20_000;
+/** `status` has something to show without its answer, and `compare` waits for targets. Others take hours. */
+const SILENCE_MS: Partial<Record<Question["kind"], number>> = {
+  safety: 20_000,
+  counterparts: 300_000,
+};
 
 export type Message = Reply | { readonly note: string } | Failure;
 
@@ -36,9 +40,9 @@ export async function askAgent(
   if (socket === null) {
     throw new FsError(EIO, `no archive agent on this host takes questions about ${mount.target}`);
   }
-  // Its asker has something to show without the answer. Other questions can take hours.
-  if (question.kind === "safety") {
-    socket.setTimeout(SILENCE_MS, () => socket.destroy(new FsError(EIO, "the agent is silent")));
+  const silenceMs = SILENCE_MS[question.kind];
+  if (silenceMs !== undefined) {
+    socket.setTimeout(silenceMs, () => socket.destroy(new FsError(EIO, "the agent is silent")));
   }
   for await (const message of answersTo<Exclude<Message, Failure>>(socket, question, EIO)) {
     if ("note" in message) note(message.note);

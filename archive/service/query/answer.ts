@@ -1,4 +1,4 @@
-/** Answers a question of `find`, `du`, `quota` or `status`, for root or for an ordinary user. */
+/** Answers a question of `find`, `du`, `quota`, `compare` or `status`, for root or for an ordinary user. */
 
 import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -7,6 +7,7 @@ import { isUsersPath, namesOf } from "../../transfer/history/paths.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { withTree } from "./tree/open.ts";
 import type { Viewer } from "./access.ts";
+import { counterpartsOf } from "./counterparts.ts";
 import { withLiveAccessTimes } from "./access_times.ts";
 import { findDeleted } from "./deleted.ts";
 import { find } from "./find.ts";
@@ -70,6 +71,12 @@ export async function answer(archive: Archive, viewer: Viewer, asked: Question, 
   if (path !== "" && !isUsersPath(path)) throw new FsError(ENOENT, "it is not among users' files");
   if (question.kind === "safety") {
     await tellSafety(archive, viewer, question.inos, send);
+    return await send({ asOf: archive.clock.now() });
+  }
+  if (question.kind === "counterparts") {
+    // The asker has followed the links of its path, and uses no answer that lies behind another.
+    const all = counterpartsOf({ archive, mount: "/" }, viewer, question);
+    for await (const counterpart of all) await send({ counterpart });
     return await send({ asOf: archive.clock.now() });
   }
   const asOf = question.kind === "quota"

@@ -1,6 +1,7 @@
-/** What `find`, `du`, `quota` and a user's `status` ask, and what they are told. Both travel as JSON between users and the agent. */
+/** What `find`, `du`, `quota`, `compare` and a user's `status` ask, and what they are told. Both travel as JSON between users and the agent. */
 
 import * as v from "valibot";
+import type { Counterpart, NoCounterpart } from "./counterparts.ts";
 import type { Safety } from "../../stored/copies/safety.ts";
 import type { QuotaState } from "./quota/enforce.ts";
 import type { Facts } from "./tree/entry.ts";
@@ -35,6 +36,13 @@ const GROUPINGS = ["dir", "user", "group", "project", "age"] as const;
 
 export const MOST_INODES = 8192;
 
+/** `names` are paths below `path`. The empty one is `path` itself. */
+export const COUNTERPARTS = v.strictObject({
+  kind: v.literal("counterparts"),
+  path: text,
+  names: v.pipe(v.array(text), v.maxLength(MOST_INODES)),
+});
+
 /** `path` is from the volume's root. */
 export const QUESTION = v.variant("kind", [
   v.strictObject({ kind: v.literal("find"), path: text, filter: FILTER }),
@@ -47,6 +55,7 @@ export const QUESTION = v.variant("kind", [
     path: text,
     inos: v.pipe(v.array(v.pipe(whole, v.minValue(1))), v.maxLength(MOST_INODES)),
   }),
+  COUNTERPARTS,
 ]);
 
 export type Question = v.InferOutput<typeof QUESTION>;
@@ -95,6 +104,7 @@ export type Reply =
   | { readonly total: Usage; readonly unreadable: number }
   | { readonly quota: ShownQuota }
   | ShownSafety
+  | { readonly counterpart: Counterpart | NoCounterpart }
   | { readonly asOf: number };
 
 /** It returns when the reply is on its way, so that a slow reader slows the answer down. */

@@ -1,8 +1,6 @@
 /** Tells an ordinary user how safe the files are that she may read. */
 
-import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
-import { ACCESS_ACL } from "../../stored/catalog/record.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { safetyOf } from "../../stored/copies/safety.ts";
 import { survey } from "../../stored/copies/survey.ts";
@@ -10,13 +8,9 @@ import type { Archive } from "../../stored/state/home.ts";
 import { Coverage } from "../../stored/state/pins.ts";
 import { mayList, mayRead, maySearch, type Viewer } from "./access.ts";
 import type { Send } from "./question.ts";
-import { aclText, type Rights } from "./tree/entry.ts";
+import { rightsOf } from "./paths.ts";
 
 const BATCH = 1024;
-
-const rightsOf = (info: InodeInfo): Rights => (
-  { ...info, acl: aclText(info.xattrs.get(ACCESS_ACL) ?? "") }
-);
 
 /** Other inodes are left out, as if they did not exist. */
 export async function tellSafety(

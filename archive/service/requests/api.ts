@@ -59,6 +59,8 @@ export interface RequestStatus {
   /** When its hold ends. Null until it is done or cancelled. */
   readonly heldUntil: number | null;
   readonly asked: Amount;
+  /** Directories of a list, and symbolic links, that were not followed. Absent if there were none. */
+  readonly skipped?: { readonly directories: number; readonly links: number };
   readonly online: Amount;
   readonly failed: Amount;
   /** The first few. `Requests.files` has all. */

@@ -14,7 +14,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import { type Demand, spaceToHold } from "./limits.ts";
 import { NewList } from "./list.ts";
-import { rightsOf } from "./paths.ts";
+import { rightsOf } from "../query/paths.ts";
 
 const BATCH = 1024;
 
@@ -22,13 +22,14 @@ const BATCH = 1024;
 export interface Named {
   readonly shown: string;
   readonly found: InodeInfo | FsError;
-  /** It was not typed, so what is no regular file is left out without a word. */
+  /** It was not typed, so what is no regular file is left out, and only counted. */
   readonly isListed?: boolean | undefined;
 }
 
 export class Gathering {
   readonly list = new NewList();
   readonly asked = { files: 0, bytes: 0 };
+  readonly skipped = { directories: 0, links: 0 };
   /** What is to be fetched. */
   readonly offline = { files: 0, bytes: 0 };
   readonly demand = { files: 0, offlineFiles: 0, space: 0 } satisfies Demand;
@@ -80,6 +81,8 @@ export class Gathering {
       const { ino, size, offlineBlocks } = found, isNew = !this.#seen.has(ino);
       this.#seen.add(ino);
       if (isDirectory(found) && isNew && this.options.recursive) this.#dirs.push({ ino, shown });
+      if (isDirectory(found) && !this.options.recursive) this.skipped.directories++;
+      if (found.target !== null) this.skipped.links++;
       // Each path that was given gets its answer, also if two lead to one file.
       if (!isFile(found) || (!isNew && areBelow)) continue;
       this.#append({

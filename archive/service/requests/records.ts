@@ -115,8 +115,9 @@ export async function gather(
   };
   const gathering = new Gathering(archive, viewer, { recursive, deviceBytes }, check);
   for await (const named of batches) await gathering.add(named);
-  const { list, asked, offline, demand } = gathering;
-  return { uid, keepMs, list, asked, offline, demand, checkAgain: () => check(demand, demand) };
+  const { list, asked, skipped, offline, demand } = gathering;
+  const checkAgain = () => check(demand, demand);
+  return { uid, keepMs, list, asked, skipped, offline, demand, checkAgain };
 }
 
 /** Ended requests stay in the list only while there is room for them. */
@@ -130,7 +131,7 @@ async function forgetEnded(archive: Archive): Promise<void> {
 
 export async function createRequest(
   archive: Archive,
-  { uid, keepMs, list, asked, demand, checkAgain }: Awaited<ReturnType<typeof gather>>,
+  { uid, keepMs, list, asked, skipped, demand, checkAgain }: Awaited<ReturnType<typeof gather>>,
 ): Promise<OwnedRequest> {
   const { volume, home, clock } = archive, id = newId(archive.random);
   await using stack = new AsyncDisposableStack();
@@ -142,7 +143,16 @@ export async function createRequest(
   );
   const ino = await volume.create({ parent, name: id }, { mode: PRIVATE_DIRECTORY });
   const hasShare = !needsNoShare(uid, keepMs, demand);
-  const head = { id, uid, createdAt: clock.now(), keepMs, asked, hasShare, parts: list.close() };
+  const head = {
+    id,
+    uid,
+    createdAt: clock.now(),
+    keepMs,
+    asked,
+    hasShare,
+    parts: list.close(),
+    ...skipped.directories + skipped.links > 0 && { skipped },
+  };
   let isHandedOver = false;
   // Where that fails, as when the mount is gone, an agent finds the request abandoned.
   stack.defer(async () => {

@@ -28,7 +28,7 @@ import {
   partsOf,
   readPart,
 } from "./list.ts";
-import { resolvePaths, withSingleSlashes } from "./paths.ts";
+import { resolvePaths, withSingleSlashes } from "../query/paths.ts";
 import {
   allRequests,
   announce,
@@ -64,6 +64,7 @@ function statusOf(record: RequestRecord, now: number): RequestStatus {
     keepMs,
     heldUntil: completedAt === null ? null : holdEndOf(record),
     asked,
+    ...record.head.skipped && { skipped: record.head.skipped },
     online: progress?.online ?? NOTHING,
     failed: progress?.failed ?? NOTHING,
     failures: progress?.failures ?? [],

@@ -20,6 +20,8 @@ import {
 } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Viewer } from "../query/access.ts";
+import { counterpartsOf } from "../query/counterparts.ts";
+import { COUNTERPARTS } from "../query/question.ts";
 import { checkToken, type TokenUser } from "../../stored/state/tokens.ts";
 import { Admission, busy } from "./admission.ts";
 import { announcedBytes, Call, listOf, type Served } from "./call.ts";
@@ -85,6 +87,10 @@ const ownCalls = new Hono<Routes>()
   .post("/requests/:id/cancel", async (c) => {
     await c.var.call.requests.cancel(c.req.param("id"));
     return c.body(null);
+  })
+  .post("/counterparts", async ({ var: { call } }) => {
+    const question = await call.body(COUNTERPARTS);
+    return await call.stream(counterpartsOf(call.served, call.viewer, question));
   })
   .post("/status", async ({ var: { call } }) => {
     const { paths } = await call.body(v.object({ paths: ASKED }));

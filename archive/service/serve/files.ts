@@ -13,7 +13,7 @@ import { Copies } from "../../stored/copies/copies.ts";
 import { subjectsOf } from "../../stored/copies/survey.ts";
 import { mayList, mayRead, pathError } from "../query/access.ts";
 import type { AskedPath } from "../requests/api.ts";
-import { resolvePaths, rightsOf } from "../requests/paths.ts";
+import { resolvePaths, rightsOf } from "../query/paths.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import type { Call } from "./call.ts";
 import type { PathFailure, ShownFile } from "./protocol.ts";

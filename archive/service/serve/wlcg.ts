@@ -12,7 +12,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { isGood } from "../../stored/copies/safety.ts";
 import type { AskedPath, RequestedFile, RequestStatus } from "../requests/api.ts";
-import { MOST_PATH_BYTES, resolvePaths, withSingleSlashes } from "../requests/paths.ts";
+import { MOST_PATH_BYTES, resolvePaths, withSingleSlashes } from "../query/paths.ts";
 import { type Call, listOf } from "./call.ts";
 import { BATCH, statesOf } from "./files.ts";
 import { MOST_PATHS, type ShownFile, WLCG } from "./protocol.ts";

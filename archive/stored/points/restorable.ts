@@ -25,22 +25,41 @@ const catalogTapes = ({ policy, targets }: Archive): Target[] =>
   policy.catalog.targets.map((name) => targets.get(name)!)
     .filter((target) => tapesOf(target) !== null || target instanceof ElsewhereTarget);
 
+const NOTHING = { time: 0, seq: -1 };
+
 /** `newest` was read before this call. A host without the drives goes by what the keeper has noted. */
-async function savedTime({ home }: Archive, target: Target, newest: number): Promise<number> {
+async function savedOn({ home }: Archive, target: Target, newest: number): Promise<typeof NOTHING> {
   const id = await home.get(`target.${target.name}`), tapes = tapesOf(target);
-  if (tapes === null) return await home.get(`catalog.saved.${id}`) ?? 0;
+  if (tapes === null) return await home.get(`catalog.saved.${id}`) ?? NOTHING;
   const serial = await home.get("catalog.serial"), tip = await home.get(`chain.${id}`);
-  if (tip === null) return 0;
+  if (tip === null) return NOTHING;
   try {
     const key = await tapes.lastSaved(POINTS.folder) ?? await tapes.lastSaved(BASES);
     const head = key === null ? null : await readHead(target, key);
-    if (head?.era !== tip.era) return 0;
+    if (head?.era !== tip.era) return NOTHING;
     // While nothing changes no point is written, and the last one stays true.
-    return head.id === tip.id && tip.serial === serial ? newest : head.time;
+    const isCurrent = head.id === tip.id && tip.serial === serial;
+    return isCurrent ? { time: newest, seq: tip.seq } : { time: head.time, seq: head.seq };
   } catch (e) {
     unreadable(e);
-    return 0;
+    return NOTHING;
   }
+}
+
+/** For each target of the catalog, the meta_seq up to which it alone gives all inodes back. */
+export async function restorableSeqs(archive: Archive): Promise<Map<string, number>> {
+  const { home, policy } = archive, era = await home.get("era"), seqs = new Map<string, number>();
+  for (const name of policy.catalog.targets) {
+    const tip = await home.get(`chain.${await home.get(`target.${name}`)}`);
+    seqs.set(name, tip?.era === era ? tip.seq : NOTHING.seq);
+  }
+  for (const target of catalogTapes(archive)) {
+    seqs.set(
+      target.name,
+      Math.min(seqs.get(target.name)!, (await savedOn(archive, target, 0)).seq),
+    );
+  }
+  return seqs;
 }
 
 /** Works on any host, loads no cartridge, and changes nothing. */
@@ -48,7 +67,7 @@ export async function restorable(archive: Archive): Promise<Restorable> {
   const newest = await archive.home.get("catalog.time");
   let found: Restorable = { time: newest, unsavedOn: null };
   for (const target of newest === null ? [] : catalogTapes(archive)) {
-    const time = await savedTime(archive, target, newest!);
+    const { time } = await savedOn(archive, target, newest!);
     if (time < (found.time ?? 0)) found = { time: time || null, unsavedOn: target.name };
   }
   return found;
@@ -79,7 +98,7 @@ export async function noteSaved(archive: Archive): Promise<void> {
   const { home } = archive;
   for (const target of catalogTapes(archive).filter(tapesOf)) {
     const key = `catalog.saved.${await home.get(`target.${target.name}`)}` as const;
-    const time = await savedTime(archive, target, await home.get("catalog.time") ?? 0);
-    if (time !== (await home.get(key) ?? 0)) await home.set(key, time);
+    const saved = await savedOn(archive, target, await home.get("catalog.time") ?? 0);
+    if (saved.time !== (await home.get(key) ?? NOTHING).time) await home.set(key, saved);
   }
 }

@@ -41,7 +41,7 @@ export interface HomeValues {
   /** When the catalog was last known to be current on some target. */
   "catalog.time": number;
   /** By the id of a tape target: the same for its cartridges alone (points/restorable.ts). */
-  [key: `catalog.saved.${string}`]: number;
+  [key: `catalog.saved.${string}`]: { readonly time: number; readonly seq: number };
   "catalog.serial": number;
   "catalog.fence": string;
   "catalog.census": { readonly at: number; readonly tookMs: number; readonly inodes: number };

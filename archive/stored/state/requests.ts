@@ -30,6 +30,8 @@ export interface RequestHead {
   readonly createdAt: number;
   readonly keepMs: number;
   readonly asked: Amount;
+  /** Directories of a list, and symbolic links, that were not followed. Absent if there were none. */
+  readonly skipped?: { readonly directories: number; readonly links: number };
   /** Its files count for the shares of the data device that requests have. */
   readonly hasShare: boolean;
   /** The number of parts of its list. */

@@ -15,7 +15,7 @@ import type { Range } from "../../../fs/live/volume.ts";
 import { dataRangesOf } from "../../../fs/live/volume_file.ts";
 import type { Hashers } from "../../base/hasher.ts";
 import { type Piece, sha256Of } from "../../stored/pack/manifest.ts";
-import { clipped, encodeMap, endOf, MAX_RANGES } from "../../stored/pack/sparse_map.ts";
+import { encodeMap, endOf } from "../../stored/pack/sparse_map.ts";
 import { MismatchError, OnlinePieces } from "./compare.ts";
 import { CutReader } from "./cuts.ts";
 
@@ -27,16 +27,9 @@ function append(ranges: Range[], next: Range): void {
   else ranges[ranges.length - 1] = { offset: last.offset, length: endOf(next) - last.offset };
 }
 
-/** Releasing keeps a file's holes, but a restore makes it without them. */
-async function mappedRanges(archived: LiveFile, { offset, bytes }: Piece): Promise<Range[]> {
-  const ranges: Range[] = [];
-  for await (const extents of archived.extents(offset, offset + bytes)) {
-    for (const { logical, length, unwritten } of extents) {
-      if (!unwritten) append(ranges, { offset: Number(logical), length: Number(length) });
-    }
-    if (ranges.length > MAX_RANGES) break;
-  }
-  return clipped(ranges, { offset, length: bytes });
+export interface MappedPiece extends Piece {
+  /** Where the volume's file has data in it. Releasing keeps holes, but a restore makes a file without. */
+  readonly ranges?: readonly Range[];
 }
 
 /** What `cp --sparse` has made of the original. */
@@ -61,22 +54,18 @@ export class OriginalReader {
   constructor(private readonly hashers: Hashers) {}
 
   /**
-   * Whether `original` has the contents of `pieces`, which are those of `archived`. The caller must
-   * check that both have the same size, and that neither changes meanwhile. ENODATA: it cannot be told.
+   * Whether `original` has the contents of `pieces`. The caller must check that it has their size,
+   * and that it does not change meanwhile. ENODATA: it cannot be told.
    */
-  async matches(
-    original: LiveFile,
-    archived: LiveFile,
-    pieces: readonly Piece[],
-  ): Promise<boolean> {
+  async matches(original: LiveFile, pieces: readonly MappedPiece[]): Promise<boolean> {
     const open = {
       read: (into: Uint8Array, offset: number) => original.read(into, offset),
       dataRanges: () => dataRangesOf(original),
       offlineRanges: () => Promise.resolve([]),
       version: () => Promise.resolve(0n),
     };
-    const guessMap = async (piece: Piece) => {
-      for (const guess of [() => mappedRanges(archived, piece), () => nonzeroRanges(own, piece)]) {
+    const guessMap = async (piece: MappedPiece) => {
+      for (const guess of [() => piece.ranges ?? [], () => nonzeroRanges(own, piece)]) {
         const ranges = await guess();
         if (sha256Of(encodeMap(ranges, piece.bytes)) === piece.map!.sha256) return ranges;
       }

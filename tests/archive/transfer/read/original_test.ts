@@ -14,7 +14,7 @@ adminTest(
   truncate -s 9M old/sparse; spoil old/sparse 5000000; cp --sparse=never old/sparse old/dense
   chown -Rh 1234 old; cp -a --sparse=always old $MNT/new; cp original $MNT/scratch/f
   head -c 8192 /dev/zero >$MNT/new/zeros; truncate -s 1M $MNT/new/zeros; head -c 1M /dev/zero >zeros
-  fails 1 'sub/big: short of copies.* 5 unsafe' archive compare old $MNT/new
+  fails 1 'sub/big: short of copies.* 7 unsafe' archive compare old $MNT/new
   archive release -r --wait $MNT/new; archive run --once
   refused 'copies are not known: no archive agent' user compare old $MNT/new
   refused 'no rule copies it' archive compare original $MNT/scratch/f
@@ -26,6 +26,15 @@ adminTest(
   refused 'where its holes are: stage it first' archive compare zeros $MNT/back/new/zeros
   start_agent --stage-only
   has "$(user compare old $MNT/new)" '^7 files .* equal, with all copies$'
+  scoutfs archive serve -c $TOML --listen 127.0.0.1:0 2>serve.log & server=$!
+  eventually 'grep -qs serving serve.log'; export BEARER_TOKEN=$(archive token 1234)
+  remote() { user compare --server $(grep -o 'http:.*' serve.log) "$@"; }
+  has "$(remote old /new)" '^7 files .* equal, with all copies$'
+  mkdir share layer; mount -t overlay -o lowerdir=$MNT/new:layer share share
+  refused 'the original itself' remote share/empty /new/empty; umount share
+  refused 'cannot tell whether /proc .proc. .* add --other-storage' remote /proc/version /new/empty
+  remote --other-storage /proc/version /new/empty 2>&1 | grep -q 'other contents'
+  kill $server; wait $server
 
   cp -a old changed; spoil changed/sub/big 2999990; spoil changed/sparse 100; echo >changed/empty
   ln -sfn elsewhere changed/link; mkdir changed/more; chown 0 changed/dense; chmod 600 changed/dense

@@ -11,11 +11,11 @@ import { bytesOfText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { ACCESS_ACL } from "../../stored/catalog/record.ts";
-import { maySearch, pathError, type Viewer } from "../query/access.ts";
-import { aclText, type Rights } from "../query/tree/entry.ts";
+import { maySearch, pathError, type Viewer } from "./access.ts";
+import { aclText, type Rights } from "./tree/entry.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { describeOne, isDirectory } from "../../stored/state/inodes.ts";
-import type { AskedPath } from "./api.ts";
+import type { AskedPath } from "../requests/api.ts";
 
 export const MOST_PATH_BYTES = 4096;
 const MOST_NAME_BYTES = 255, MOST_LINKS = 40;

@@ -1,0 +1,106 @@
+/**
+ * Lists a file or tree of any filesystem, depth first. Only the top may be reached through a link.
+ *
+ * Invariant: what cannot be looked at or listed is an entry too, with its failure.
+ */
+
+import { O_NOFOLLOW, O_PATH, S_IFLNK, S_IFMT } from "../../../format/linux.ts";
+import { textOfBytes } from "../../../format/text.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { type LiveFile, openFile } from "../../../fs/live/file.ts";
+import { entriesOf } from "../../../fs/live/names.ts";
+import type { Stat } from "../../../fs/live/stat.ts";
+import { type MountEntry, mountTable } from "../../../fs/sys/mount_table.ts";
+import { survivable } from "../../base/errors.ts";
+import { isDirectory } from "../../stored/state/inodes.ts";
+import { mountOf, physical } from "../client/ask.ts";
+
+const LINK_BYTES = 4096;
+
+export interface Original extends Stat {
+  readonly mount: MountEntry;
+  /** Of a symbolic link. */
+  readonly target: string | null;
+  /** Of a directory. */
+  readonly isEmpty?: boolean;
+}
+
+export interface Entry {
+  /** Its path below the top, which has the empty one. */
+  readonly name: string;
+  readonly original: Original | FsError;
+}
+
+export const pathBelow = (top: string, name: string): string =>
+  name === "" ? top : `${top.replace(/\/+$/, "")}/${name}`;
+
+async function targetOf(link: LiveFile): Promise<string> {
+  const bytes = new Uint8Array(LINK_BYTES);
+  const length = await link.call("readlinkat", link.fd, "", bytes, bytes.length);
+  return textOfBytes(bytes.subarray(0, length));
+}
+
+/** These give their files other device numbers than the mount table shows. */
+const WITH_SUBVOLUMES = ["btrfs", "bcachefs", "overlay"];
+
+/** A path alone can mislead, as one into another mount namespace does. */
+function mountWith({ device }: Stat, path: string): MountEntry {
+  const number = `${device >>> 8 & 0xfff}:${device & 0xff | device >>> 20 << 8}`,
+    nearest = mountOf(path);
+  return [nearest, ...mountTable()].find((mount) => mount.device === number) ??
+    (WITH_SUBVOLUMES.includes(nearest.type)
+      ? nearest
+      : { ...nearest, target: path, type: "unknown" });
+}
+
+export class OriginalTree {
+  /** By device. */
+  readonly #mounts = new Map<number, MountEntry>();
+  #pruned: string | null = null;
+
+  constructor(private readonly top: string) {}
+
+  /** With O_PATH. */
+  open(name: string): Promise<LiveFile> {
+    const flags = O_PATH | (name === "" ? 0 : O_NOFOLLOW);
+    return openFile(pathBelow(this.top, name), { flags, blocking: true });
+  }
+
+  /** Nothing below that directory is of interest. Call it in the order of the entries. */
+  prune(name: string): void {
+    this.#pruned = name && `${name}/`;
+  }
+
+  isPruned(name: string): boolean {
+    return this.#pruned !== null && name.startsWith(this.#pruned);
+  }
+
+  async *entries(name = ""): AsyncIterable<Entry> {
+    const original = await this.#look(name).catch(survivable);
+    if (original instanceof FsError || !isDirectory(original)) return yield { name, original };
+    let isEmpty = true;
+    try {
+      await using dir = await openFile(pathBelow(this.top, name), { blocking: true });
+      for await (const batch of entriesOf(dir)) {
+        for (const entry of batch) {
+          if (isEmpty) yield { name, original: { ...original, isEmpty: isEmpty = false } };
+          const below = name === "" ? entry.name : `${name}/${entry.name}`;
+          if (this.isPruned(below)) return;
+          yield* this.entries(below);
+        }
+      }
+      if (isEmpty) yield { name, original: { ...original, isEmpty } };
+    } catch (e) {
+      yield { name, original: survivable(e) };
+    }
+  }
+
+  async #look(name: string): Promise<Original> {
+    await using file = await this.open(name);
+    const stat = await file.stat(), isLink = (stat.mode & S_IFMT) === S_IFLNK;
+    const mount = this.#mounts.get(stat.device) ??
+      mountWith(stat, pathBelow(physical(this.top), name));
+    this.#mounts.set(stat.device, mount);
+    return { ...stat, mount, target: isLink ? await targetOf(file) : null };
+  }
+}

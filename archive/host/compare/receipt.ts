@@ -1,0 +1,198 @@
+/**
+ * The receipt of `compare`: may an original be deleted? It is the same for root, for a user of the host
+ * and for one who asks a server.
+ *
+ * Invariants:
+ * - A receipt needs two passes in which every entry is equal and on the targets. The first reads the
+ *   original. The second reads no data, and must find both sides as the first did.
+ * - What cannot be read or judged is a failure. Memory does not grow with the tree.
+ */
+
+import { createHash } from "node:crypto";
+import { EIO, ENOENT, ESTALE } from "../../../format/errno.ts";
+import { S_IFMT } from "../../../format/linux.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Stat } from "../../../fs/live/stat.ts";
+import { O_RDONLY } from "../../../fs/sys/libc.ts";
+import { survivable } from "../../base/errors.ts";
+import type { Counterpart, NoCounterpart } from "../../service/query/counterparts.ts";
+import { MOST_INODES } from "../../service/query/question.ts";
+import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import type { MappedPiece, OriginalReader } from "../../transfer/read/original.ts";
+import { isVolume } from "../client/ask.ts";
+import { identityOf } from "./identity.ts";
+import { type Entry, type Original, OriginalTree, pathBelow } from "./original_tree.ts";
+
+/** The volume is asked again after so much was read, so that its word is recent. */
+const BATCH_BYTES = 16 * 2 ** 30;
+/** Half of the longest question that an agent takes. */
+const BATCH_CHARS = 1 << 19;
+
+export type Result = "equal" | "missing" | "different" | "unsafe" | "failed";
+type Verdict = readonly [Result, reason: string | null];
+
+export interface Finding {
+  /** Its path below the top. */
+  readonly name: string;
+  readonly bytes: number;
+  readonly result: Result;
+  readonly reason: string | null;
+}
+
+export interface Comparison {
+  readonly original: string;
+  /** The user knows that the original's filesystem does not show the volume. */
+  readonly isOtherStorage: boolean;
+  readonly reader: OriginalReader;
+  counterparts(names: string[]): Promise<(Counterpart | NoCounterpart)[]>;
+  /** Hears of every entry but the directories that are equal. */
+  tell(finding: Finding): void;
+}
+
+export interface Receipt {
+  /** No change of either side before this time was overlooked. */
+  readonly asOf: number;
+}
+
+/** Without the inode number, which FAT and many FUSE filesystems make up anew after a while. */
+const stateOf = ({ mode, size, mtime, ctime }: Stat): string =>
+  JSON.stringify([mode, size, mtime, ctime]);
+
+function verdictOfIdentity(
+  original: Original,
+  ours: Counterpart,
+  isOther: boolean,
+): Verdict | null {
+  const { type, target } = original.mount, identity = identityOf(type, original, ours);
+  if (identity === "same") return ["failed", "it is the original itself"];
+  if (identity === "distinct" || isOther) return null;
+  const advice = "if you know that it does not, add --other-storage";
+  return ["failed", `cannot tell whether ${target} (${type}) shows this very volume: ${advice}`];
+}
+
+const verdictOfCopies = ({ shortfall }: Counterpart): Verdict =>
+  shortfall === null ? ["equal", null] : ["unsafe", shortfall];
+
+function verdictOfDirectory(original: Original, ours: Counterpart): Verdict {
+  // It comes back with its entries.
+  if (!original.isEmpty) return ["equal", null];
+  if (ours.isEmpty) return verdictOfCopies(ours);
+  return ["failed", "its original is empty: mount what belongs there, or remove that directory"];
+}
+
+/** One walk of the original. */
+class Pass {
+  /** Of the names and states of both sides, in any order. */
+  digest = 0n;
+  /** Entries other than directories. */
+  files = 0;
+  problems = 0;
+  /** The entry of the original that was changed last. */
+  newest = { name: "", seconds: -Infinity };
+  readonly #tree: OriginalTree;
+
+  constructor(private readonly comparison: Comparison, private readonly isFirst: boolean) {
+    this.#tree = new OriginalTree(comparison.original);
+  }
+
+  async run(): Promise<this> {
+    let batch: Entry[] = [], bytes = 0, chars = 0;
+    for await (const entry of this.#tree.entries()) {
+      batch.push(entry);
+      chars += JSON.stringify(entry.name).length;
+      if (this.isFirst && "size" in entry.original) bytes += entry.original.size;
+      if (batch.length < MOST_INODES && bytes < BATCH_BYTES && chars < BATCH_CHARS) continue;
+      await this.#compare(batch);
+      [batch, bytes, chars] = [[], 0, 0];
+    }
+    if (batch.length > 0) await this.#compare(batch);
+    return this;
+  }
+
+  async #compare(batch: readonly Entry[]): Promise<void> {
+    const all = await this.comparison.counterparts(batch.map(({ name }) => name));
+    if (all.length !== batch.length) throw new FsError(EIO, "the volume's answer is incomplete");
+    for (const [i, { name, original }] of batch.entries()) {
+      if (this.#tree.isPruned(name)) continue;
+      const [result, reason] = await this.#judge(name, original, all[i])
+        .catch((e): Verdict => ["failed", survivable(e).message]);
+      const stat = original instanceof FsError ? { mode: 0, size: 0 } : original;
+      if (!isDirectory(stat)) this.files++;
+      if (result !== "equal") {
+        this.problems++;
+        this.#tree.prune(name);
+      } else if (isDirectory(stat) || !this.isFirst) continue;
+      this.comparison.tell({ name, bytes: isFile(stat) ? stat.size : 0, result, reason });
+    }
+  }
+
+  async #judge(
+    name: string,
+    original: Entry["original"],
+    ours: Counterpart | NoCounterpart,
+  ): Promise<Verdict> {
+    if (original instanceof FsError) throw original;
+    if ("error" in ours) {
+      return ours.errno === ENOENT ? ["missing", "it does not exist"] : ["failed", ours.error];
+    }
+    this.#note(name, original, ours);
+    if ((original.mode ^ ours.mode) & S_IFMT) return ["different", "it has another type"];
+    const refusal = verdictOfIdentity(original, ours, this.comparison.isOtherStorage);
+    if (refusal !== null) return refusal;
+    if (isDirectory(ours)) return verdictOfDirectory(original, ours);
+    if (!isFile(ours)) {
+      const isSame = original.target === ours.target && original.rdev === ours.rdev;
+      return isSame ? verdictOfCopies(ours) : ["different", "it leads elsewhere"];
+    }
+    if (original.size !== ours.size) return ["different", "it has another size"];
+    if (ours.pieces === undefined) return ["unsafe", ours.shortfall];
+    const isEqual = !this.isFirst || await this.#hasContents(name, original, ours.pieces);
+    return isEqual ? verdictOfCopies(ours) : ["different", "it has other contents"];
+  }
+
+  async #hasContents(name: string, original: Original, pieces: readonly MappedPiece[]) {
+    await using found = await this.#tree.open(name);
+    const requireUnchanged = async () => {
+      if (stateOf(await found.stat()) === stateOf(original)) return;
+      throw new FsError(ESTALE, "its original has changed meanwhile");
+    };
+    await requireUnchanged();
+    await using file = await found.reopen(O_RDONLY);
+    // Reading it would stage it.
+    if (isVolume(original.mount) && (await file.statMore()).offlineBlocks > 0) {
+      throw new FsError(EIO, "the original is offline");
+    }
+    // A size is a claim: the stubs of other archives and clouds can show less than they hold.
+    const isEqual = await this.comparison.reader.matches(file, pieces) &&
+      await file.read(new Uint8Array(1), original.size) === 0;
+    await requireUnchanged();
+    return isEqual;
+  }
+
+  #note(name: string, original: Original, { pieces = [] }: Counterpart): void {
+    const contents = pieces.map(({ offset, sha256, map }) => [offset, sha256, map?.sha256]);
+    // A directory counts by its entries, since many filesystems make its times up.
+    const state = JSON.stringify([name, isDirectory(original) || stateOf(original), contents]);
+    this.digest += BigInt(`0x${createHash("sha256").update(state).digest("hex")}`);
+    const seconds = original.ctime.sec + original.ctime.nsec / 1e9;
+    if (seconds >= this.newest.seconds) this.newest = { name, seconds };
+  }
+}
+
+/** Null if the original is still needed. `tell` has then heard why. */
+export async function receiptFor(comparison: Comparison): Promise<Receipt | null> {
+  const refuse = (reason: string) => {
+    comparison.tell({ name: "", bytes: 0, result: "failed", reason });
+    return null;
+  };
+  const first = await new Pass(comparison, true).run();
+  if (first.problems > 0) return null;
+  if (first.files === 0) return refuse("its original has no files, so nothing was compared");
+  const asOf = Date.now(), second = await new Pass(comparison, false).run();
+  if (second.problems > 0) return null;
+  if (second.digest === first.digest) return { asOf };
+  const changed = second.newest.seconds > first.newest.seconds
+    ? pathBelow(comparison.original, second.newest.name)
+    : "it or its original";
+  return refuse(`${changed} has changed meanwhile: compare again`);
+}

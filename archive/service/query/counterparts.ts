@@ -1,0 +1,146 @@
+/**
+ * The volume's half of `compare`: what stands at some paths, its checksums, and whether the targets have it.
+ *
+ * Invariants:
+ * - A user learns only of files that she may read, by paths that she could have found by herself.
+ * - No file's data is read, from the volume or from a target.
+ */
+
+import { EACCES } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { DamageError, survivable } from "../../base/errors.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { PackReader } from "../../stored/copies/pack_reader.ts";
+import { safetyOf } from "../../stored/copies/safety.ts";
+import { copiesText, SAFETY_TEXT } from "../../stored/copies/safety_text.ts";
+import { type Subject, subjectsOf } from "../../stored/copies/survey.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { clipped, MAX_RANGES } from "../../stored/pack/sparse_map.ts";
+import { restorableSeqs } from "../../stored/points/restorable.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import type { PackRecord } from "../../stored/state/pack_records.ts";
+import { stampForStaging } from "../../stored/state/stamp.ts";
+import type { MappedPiece } from "../../transfer/read/original.ts";
+import { resolvePaths, rightsOf } from "./paths.ts";
+import { mayList, mayRead, pathError, type Viewer } from "./access.ts";
+
+const BATCH = 1024;
+
+type Shown = "ino" | "mode" | "size" | "rdev" | "target" | "mtime" | "ctime";
+
+/** It travels as JSON. */
+export interface Counterpart extends Pick<InodeInfo, Shown> {
+  /** Of a regular file whose present contents have a copy. */
+  readonly pieces?: readonly MappedPiece[];
+  /** Of a directory that the user may list. */
+  readonly isEmpty?: boolean;
+  /** Why the targets alone would not give it back; null if they would. */
+  readonly shortfall: string | null;
+}
+
+export interface NoCounterpart {
+  readonly errno: number;
+  readonly error: string;
+}
+
+/** Asks about each pack once, so make one for each batch. */
+class Inquiry {
+  readonly #absences = new Map<string, string | null>();
+  #recorded: Promise<Map<string, number>> | undefined;
+
+  constructor(private readonly copies: Copies, private readonly viewer: Viewer) {}
+
+  /** `file` is that of `info`, if it is a regular file. */
+  async about(info: InodeInfo, file: Subject | undefined): Promise<Counterpart> {
+    const { ino, mode, size, rdev, target, mtime, ctime } = info;
+    const shown = { ino, mode, size, rdev, target, mtime, ctime };
+    if (!isFile(info)) {
+      const isListed = isDirectory(info) && mayList(this.viewer, rightsOf(info));
+      const listing = isListed && { isEmpty: await this.#isEmpty(ino) };
+      return { ...shown, ...listing, shortfall: await this.#missingPoint(info) };
+    }
+    if (!mayRead(this.viewer, rightsOf(info))) throw pathError(EACCES);
+    const shortfall = file ? await this.#missingCopy(file) : "its copies are not known";
+    const stamp = stampForStaging(info);
+    if (stamp?.size !== size) return { ...shown, shortfall: shortfall ?? "it has no copy yet" };
+    return { ...shown, pieces: await this.#withRanges(ino, stamp.pieces), shortfall };
+  }
+
+  async #isEmpty(dir: number): Promise<boolean> {
+    for await (const entries of this.copies.archive.volume.list(dir)) {
+      if (entries.length > 0) return false;
+    }
+    return true;
+  }
+
+  /** What is no regular file is in no pack, so only a restore point brings it back. */
+  async #missingPoint({ metaSeq }: InodeInfo): Promise<string | null> {
+    const recorded = await (this.#recorded ??= restorableSeqs(this.copies.archive));
+    if (recorded.size === 0) return "no target gets restore points";
+    const behind = recorded.keys().find((name) => recorded.get(name)! < metaSeq);
+    return behind === undefined ? null : `no restore point on ${behind} has it yet`;
+  }
+
+  async #missingCopy(file: Subject): Promise<string | null> {
+    const { level, copies } = await safetyOf(this.copies, file);
+    if (level !== "safe") return `${SAFETY_TEXT[level]}; copies: ${copiesText(copies)}`;
+    // A rule that asks for no copy makes no file safe to delete elsewhere.
+    const verified = copies.filter(({ state }) => state === "verified").map(({ target }) => target);
+    if (verified.length === 0) return "no rule copies it";
+    const wanted = file.verdict!.copies;
+    for (const record of await this.copies.packsOf(stampForStaging(file.info)!)) {
+      for (const name of wanted.length > 0 ? wanted : verified) {
+        const key = `${record!.id} ${name}`;
+        if (!this.#absences.has(key)) this.#absences.set(key, await this.#absence(record!, name));
+        if (this.#absences.get(key) !== null) return this.#absences.get(key)!;
+      }
+    }
+    return null;
+  }
+
+  /** Null if the target has the pack now. A target's own words are not for every user. */
+  async #absence(record: PackRecord, name: string): Promise<string | null> {
+    // Its own host would only look at records too.
+    if (this.copies.archive.targets.get(name) instanceof ElsewhereTarget) return null;
+    const failure = await new PackReader(this.copies).requireCopy(record, name).catch(survivable);
+    if (failure === undefined) return null;
+    return failure instanceof DamageError
+      ? `its copy on ${name} is bad or missing`
+      : `target ${name} cannot confirm its copy now`;
+  }
+
+  async #withRanges(ino: number, pieces: readonly Piece[]): Promise<readonly MappedPiece[]> {
+    if (!pieces.some(({ map }) => map)) return pieces;
+    await using file = await this.copies.archive.volume.open(ino);
+    const all = await Array.fromAsync(file.dataRanges());
+    return pieces.map((piece) => {
+      const ranges = clipped(all, { offset: piece.offset, length: piece.bytes });
+      return piece.map && ranges.length <= MAX_RANGES ? { ...piece, ranges } : piece;
+    });
+  }
+}
+
+const failureOf = ({ errno, message }: FsError): NoCounterpart => ({ errno, error: message });
+
+/** One for each name, in their order. A link is followed at the end of `path`, but not of a name. */
+export async function* counterpartsOf(
+  { archive, mount }: { readonly archive: Archive; readonly mount: string },
+  viewer: Viewer,
+  { path, names }: { readonly path: string; readonly names: readonly string[] },
+): AsyncIterable<Counterpart | NoCounterpart> {
+  for (const batch of batchesOf(names, BATCH)) {
+    const paths = batch.map((name) => ({ path: `${path}/${name}`, isListed: name !== "" }));
+    const found = await resolvePaths(archive, viewer, mount, paths);
+    const infos = found.flatMap((one) => one instanceof FsError ? [] : one);
+    const files = new Map((await subjectsOf(archive, infos)).files.map((one) => [one.info, one]));
+    const inquiry = new Inquiry(await Copies.of(archive), viewer);
+    for (const one of found) {
+      if (one instanceof FsError) yield failureOf(one);
+      else yield await inquiry.about(one, files.get(one)).catch((e) => failureOf(survivable(e)));
+    }
+  }
+}
