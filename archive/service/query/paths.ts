@@ -15,7 +15,6 @@ import { maySearch, pathError, type Viewer } from "./access.ts";
 import { aclText, type Rights } from "./tree/entry.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { describeOne, isDirectory } from "../../stored/state/inodes.ts";
-import type { AskedPath } from "../requests/api.ts";
 
 export const MOST_PATH_BYTES = 4096;
 const MOST_NAME_BYTES = 255, MOST_LINKS = 40;
@@ -23,6 +22,13 @@ const MOST_NAME_BYTES = 255, MOST_LINKS = 40;
 export const rightsOf = (info: InodeInfo): Rights => (
   { ...info, acl: aclText(info.xattrs.get(ACCESS_ACL) ?? "") }
 );
+
+interface GivenPath {
+  /** From the volume's root. */
+  readonly path: string;
+  /** A link at its end is not followed. */
+  readonly isListed?: boolean | undefined;
+}
 
 /** One path on its way. */
 interface Walk {
@@ -40,7 +46,7 @@ const stackOf = (path: string): string[] =>
   path.split("/").filter(Boolean).filter((name, i, all) => name !== "." || all[i - 1] !== ".")
     .reverse();
 
-function begin(root: InodeInfo, { path, isListed }: AskedPath): Walk {
+function begin(root: InodeInfo, { path, isListed }: GivenPath): Walk {
   const names = stackOf(path.slice(0, MOST_PATH_BYTES));
   const walk: Walk = { line: [root], names, followsLast: !isListed, links: 0 };
   const isLong = (text: string, most: number) =>
@@ -89,7 +95,7 @@ export async function resolvePaths(
   { volume, home }: Archive,
   viewer: Viewer,
   mount: string,
-  paths: readonly AskedPath[],
+  paths: readonly GivenPath[],
 ): Promise<(InodeInfo | FsError)[]> {
   const root = await describeOne(volume, ROOT_INO), walks = paths.map((one) => begin(root, one));
   for (let open = walks; (open = open.filter((walk) => advance(walk, viewer))).length > 0;) {
