@@ -1,13 +1,16 @@
 /** `scoutfs archive SUBCOMMAND`: their arguments. Each loads its part of cli/archive/ when it runs. */
 
+import { Help } from "@commander-js/extra-typings";
 import { EPERM } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
+import { addLessons } from "./archive/help.ts";
 import { questionCommands } from "./archive/question_commands.ts";
 import { type Common, Report } from "./archive/report.ts";
 import { requestCommands, SERVER } from "./archive/request_commands.ts";
 import { serveCommands } from "./archive/serve_commands.ts";
 import { exitOnUncaughtErrors } from "./archive/uncaught.ts";
 import { type Command, type CommandSpec, UsageError } from "./terminal/command.ts";
+import { respell } from "./terminal/spellings.ts";
 
 const DRY_RUN = ["-n, --dry-run", "show what would be done, and change nothing"] as const;
 const RECURSIVE = ["-r, --recursive", "take all files below directories"] as const;
@@ -88,11 +91,10 @@ function watchCommands(c: Command, perform: Perform): void {
 
 function fileCommands(c: Command, perform: Perform): void {
   const files = () => import("./archive/files.ts");
-  c.command("status").description("Show the state of the archive, or of files")
+  c.command("status").description("Show the state of the archive, or of files and trees")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
     .option("--space", "say what holds the data device, however full it is")
     .option(...SERVER)
-    .addHelpText("after", "\nExit status without paths: 0 all is well, 1 warning, 2 critical.")
     .action((paths, o) => {
       if (o.space && paths.length > 0) throw new UsageError("--space takes no paths: use du");
       if (o.server !== undefined) {
@@ -126,7 +128,6 @@ function fileCommands(c: Command, perform: Perform): void {
     .argument("<path>", "its counterpart in the volume; nothing is staged")
     .option("--other-storage", "you know that the original's filesystem does not show the volume")
     .option(...SERVER)
-    .addHelpText("after", "\nExit status: 0 only if all is equal and has all its copies.")
     .action((original, path, o) => {
       const work: Work = async (r) =>
         (await import("./archive/compare.ts")).compare(r, original, path, o);
@@ -136,8 +137,11 @@ function fileCommands(c: Command, perform: Perform): void {
     ...DRY_RUN,
   )
     .action((o) => perform(async (r) => (await files()).rescanAll(r, o)));
-  c.command("verify").description("Check the copies of all or some files, and repair the bad ones")
-    .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
+  c.command("verify").description("Check the copies of files or trees, and repair the bad ones")
+    .argument("[path...]", "default: all").option(
+      RECURSIVE[0],
+      "the default: take all files below directories",
+    )
     .option("--online", "compare the files' online data with their checksums instead")
     .option("--repair", "with --online: bring good data back, and keep the damaged bytes aside")
     .option(...DRY_RUN)
@@ -156,7 +160,10 @@ function pinCommands(c: Command, perform: Perform): void {
     .option("--for <duration>", 'such as 30d or "2 weeks"; default: no end')
     .option("--until <time>", 'such as "2030-03-01 14:00"')
     .option("-l, --list", "list all pins, or those on, above and below the paths")
-    .option(...FILES_FROM).option(RECURSIVE[0], "also take the directories of a list")
+    .option(...FILES_FROM).option(
+      RECURSIVE[0],
+      "with --files-from: take all files below the listed directories",
+    )
     .option("-w, --wait", "stage what is offline now, and wait for it").option(...DRY_RUN)
     .action((paths, o) => {
       if (o.for !== undefined && o.until !== undefined) {
@@ -349,7 +356,7 @@ function reclaimCommands(c: Command, perform: Perform): void {
     .option(...DRY_RUN)
     .action((target, o) => {
       if (o.cartridge && (o.to || o.keep)) {
-        throw new UsageError("--cartridge excludes --to and --keep");
+        throw new UsageError("--cartridge excludes --onto and --keep");
       }
       return perform(async (r) => (await reclaim()).drainTarget(r, target, o));
     });
@@ -372,9 +379,25 @@ function reportCommands(c: Command, perform: Perform): void {
     );
 }
 
+/** So that each flag of the help has one meaning. The last two change nothing. */
+const SPELLINGS: readonly (readonly [command: string, unlisted: string, shown?: string])[] = [
+  ["stage", "--keep", "--for <duration>"],
+  ["requests", "--files", "-l, --long"],
+  ["rehearse", "--files", "--max-files <count>"],
+  ["rehearse", "--bytes", "--max-bytes <size>"],
+  ["rehearse", "--loads", "--max-loads <count>"],
+  ["drain", "--to", "--onto <targets>"],
+  ["status", "--recursive"],
+  ["verify", "--recursive"],
+];
+
 export const command: CommandSpec = {
   setup(c) {
-    const common = c.configureHelp({ showGlobalOptions: true })
+    const common = c.configureHelp({
+      showGlobalOptions: true,
+      commandUsage: (command) => `scoutfs ${new Help().commandUsage(command)}`,
+      subcommandTerm: (command) => command.name(),
+    })
       .option("-c, --config <file>", "the configuration", "/etc/scoutfs/archive.toml")
       .option("--json", "print one JSON object a line");
     const perform = performer(() => common.opts());
@@ -396,6 +419,10 @@ export const command: CommandSpec = {
         reportCommands,
       ]
     ) add(c, perform);
+    for (const [name, ...flags] of SPELLINGS) {
+      respell(c.commands.find((s) => s.name() === name)!, ...flags);
+    }
+    addLessons(c);
     c.exitOverride((e) => {
       if (e.code !== "commander.help" || e.exitCode === 0) throw e;
       throw new UsageError(`must provide one of: ${c.commands.map((s) => s.name()).join(", ")}`);

@@ -4,7 +4,7 @@
  * that scripts know. No stack trace ever reaches a user; SCOUTFS_DEBUG=1 adds one for developers.
  */
 
-import { Command, CommanderError } from "@commander-js/extra-typings";
+import { Command, CommanderError, type Option } from "@commander-js/extra-typings";
 import config from "../deno.json" with { type: "json" };
 import { EIO, errnoName, strerror } from "../format/errno.ts";
 import { printable } from "../format/text.ts";
@@ -14,6 +14,7 @@ import { COMMAND_GROUPS, type CommandEntry, UsageError } from "./terminal/comman
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
 import { Refusal } from "../fs/volume/refusal.ts";
 import { exitIfNotPermitted } from "./terminal/permissions.ts";
+import { PreferredSpelling } from "./terminal/spellings.ts";
 
 /** Exit status of usage errors, EX_USAGE of sysexits, and of failures. */
 const STATUSES = { usage: 64, failure: 1 };
@@ -90,12 +91,9 @@ async function runCommand(entry: CommandEntry, args: string[]): Promise<number> 
     command.addHelpText("after", `\nExample:\n  scoutfs ${entry.example}`);
     const sub = command.commands.find((c) => c.name() === args[0]);
     typed = wholeName(command as Command, args);
-    const long = [...command.options, ...sub?.options ?? []].flatMap((o) =>
-      o.long === undefined ? [] : [o.long]
-    );
-    const expanded = expandPrefixes(args, [...long, "--help", "--usage"]);
+    const expanded = expandPrefixes(args, [...command.options, ...sub?.options ?? []]);
     if (usageAsked(expanded)) {
-      printLine(`Usage: ${entry.name} ${sub ? `${sub.name()} ${sub.usage()}` : command.usage()}`);
+      printLine(`Usage: ${command.createHelp().commandUsage(sub ?? command)}`);
       return 0;
     }
     await command.parseAsync(expanded, { from: "user" });
@@ -117,7 +115,9 @@ function wholeName(command: Command, args: readonly string[]): string {
 }
 
 /** Completes long options that were given as an unambiguous prefix, as GNU programs do. */
-function expandPrefixes(args: readonly string[], options: readonly string[]): string[] {
+function expandPrefixes(args: readonly string[], declared: readonly Option[]): string[] {
+  const options = [...declared.flatMap(({ long }) => long ?? []), "--help", "--usage"];
+  const second = declared.filter((o) => o instanceof PreferredSpelling).map(({ long }) => long);
   const out: string[] = [];
   let ended = false;
   for (const arg of args) {
@@ -127,7 +127,8 @@ function expandPrefixes(args: readonly string[], options: readonly string[]): st
       continue;
     }
     const [name, value] = splitOnce(arg, "=");
-    const matching = options.filter((o) => o.startsWith(name));
+    const all = options.filter((o) => o.startsWith(name));
+    const first = all.filter((o) => !second.includes(o)), matching = first.length > 0 ? first : all;
     if (matching.length === 1 || options.includes(name)) {
       const full = options.includes(name) ? name : matching[0] as string;
       out.push(value === undefined ? full : `${full}=${value}`);

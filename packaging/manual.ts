@@ -32,7 +32,9 @@ function describe(entry: Described["entry"], command: CommandUnknownOpts): Descr
   return {
     entry,
     operands: help.visibleArguments(command).map((a) => [a.name(), help.argumentDescription(a)]),
-    options: command.options.map((o) => [o.flags, help.optionDescription(o)]),
+    options: command.options.filter((o) => !o.hidden).map((
+      o,
+    ) => [o.flags, help.optionDescription(o)]),
     notes: notesOf(command),
     subcommands: command.commands.map((sub) =>
       describe({ name: sub.name(), synopsis: sub.usage(), summary: sub.description() }, sub)
@@ -84,8 +86,8 @@ function sectionOf(parent: string, command: Described): string {
 const archivePage = (archive: Described): string =>
   head("scoutfs-archive", archive.entry.summary) +
   ".SH SYNOPSIS\n.B scoutfs archive\nsubcommand [options] [arguments]\n.SH DESCRIPTION\n" +
-  "The subcommands work whether or not the agent is running. They need root; other users can run\n" +
-  "status and stage on files that they may read, and find, du and quota while an agent runs.\n" +
+  "Most subcommands need root. While an agent runs on their host, other users can run status, stage,\n" +
+  "requests, wait, cancel, compare, find, du and quota on the files that they may read.\n" +
   `.SH OPTIONS\n${optionsOf(archive)}.SH SUBCOMMANDS\n` +
   subcommandsOf("scoutfs archive", archive).map(([words, sub]) => sectionOf(words, sub)).join("") +
   ".SH EXIT STATUS\n0 on success, 1 on failure, 64 on wrong use.\n" +

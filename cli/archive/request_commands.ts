@@ -46,13 +46,12 @@ export function requestCommands(
   c.command("requests").description("Show your stage requests, or the progress of one")
     .argument("[id]").option("--files", "with an id: show the state of each file").option(...SERVER)
     .action((id, o) => {
-      if (o.files && id === undefined) throw new UsageError("--files needs the id of a request");
+      if (o.files && id === undefined) throw new UsageError("--long needs the id of a request");
       return perform(async (r) => (await requests()).showRequests(r, id, o));
     });
   c.command("wait").description("Wait until a stage request is done").argument("<id>").option(
     ...SERVER,
   )
-    .addHelpText("after", "\nThe exit status is 0 only if all of its files are online.")
     .action((id, o) => perform(async (r) => (await requests()).wait(r, id, o)));
   c.command("cancel").description("End stage requests, and let their files be released again")
     .argument("<id...>").option(...SERVER)

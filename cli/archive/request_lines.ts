@@ -29,7 +29,7 @@ export function requestLines(status: RequestStatus): string[] {
     `request ${id}: ${state}`,
     ...Object.entries(rows).flatMap(([name, text]) => text ? `  ${name.padEnd(9)}${text}` : []),
     ...failures.map(({ path, reason }) => `    ${path}: ${reason}`),
-    ...more > 0 ? [`    and ${more} more: see \`scoutfs archive requests --files ${id}\``] : [],
+    ...more > 0 ? [`    and ${more} more: see \`scoutfs archive requests --long ${id}\``] : [],
   ];
 }
 

@@ -63,7 +63,7 @@ export interface StageOptions extends FileOptions, ListOption, ServerOption {
 function keepMsOf({ keep, detach }: StageOptions): number | undefined {
   if (keep === undefined) return detach ? undefined : 0;
   const ms = parseDuration(keep);
-  if (ms === null) throw new UsageError(`--keep: '${keep}' is no duration, such as 12h or 3d`);
+  if (ms === null) throw new UsageError(`--for: '${keep}' is no duration, such as 12h or 3d`);
   return Math.round(ms);
 }
 

@@ -1,0 +1,126 @@
+/**
+ * What the help of `scoutfs archive` teaches: who needs each subcommand, an example, and its exit statuses.
+ * The manual pages and commands.md are made from the same.
+ *
+ * Invariant: every subcommand stands here, and a test runs its example.
+ */
+
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+
+/** The words that follow the subcommand in its example, and a note for the end of its help. */
+type Lesson = readonly [example: string, note?: string];
+
+export const LESSONS: Record<string, Record<string, Lesson>> = {
+  "Every day": {
+    status: [
+      "/mnt/vol/project",
+      "Without paths it shows the whole archive, which only root may see. The exit\n" +
+      "status is then 0 if all is well, 1 for a warning, and 2 if it is critical.",
+    ],
+    copy: [
+      "-r /mnt/vol/project",
+      "A running agent copies files by itself, once they have stopped changing.",
+    ],
+    release: [
+      "--wait -r /mnt/vol/project",
+      "A released file is offline: it keeps its name and size, and a running agent\n" +
+      "brings its data back when a program reads it.",
+    ],
+    stage: ["-r /mnt/vol/project"],
+    restore: [
+      "/mnt/vol/project/report",
+      "Restored files are offline: read them while an agent runs, or use `stage`.",
+    ],
+  },
+  "For all users, as are status and stage": {
+    compare: [
+      "/media/card/project /mnt/vol/project",
+      "The exit status is 0 only if all is equal and has all its copies.",
+    ],
+    find: ["--offline --size +1M /mnt/vol"],
+    du: ["--by user /mnt/vol"],
+    quota: [""],
+    requests: ["", "`stage --detach` makes a request, and prints its id."],
+    wait: [
+      "e0892a4e21cd8669",
+      "The exit status is 0 only if the request has files, and all are online.",
+    ],
+    cancel: ["e0892a4e21cd8669"],
+  },
+  "Setting up": {
+    init: [
+      "--mount /mnt/vol --directory /srv/archive",
+      "A target is a place for copies: a directory, a bucket or tapes.",
+    ],
+    run: ["--once", "The service scoutfs-archive runs this command without options."],
+    "quota set": ["--user alice --bytes 10T"],
+    pin: ["--for 30d /mnt/vol/project"],
+    unpin: ["/mnt/vol/project"],
+    serve: ["--listen 127.0.0.1:8443"],
+    token: ["--for 90d alice"],
+  },
+  "Watching and checking": {
+    top: ["--iterations 1"],
+    log: ["--since yesterday"],
+    report: ["--output report.html"],
+    verify: [
+      "/mnt/vol/project",
+      "The exit status is 1 if anything is still bad, or could not be checked.",
+    ],
+    rehearse: ["--max-files 20", "The exit status is 1 if a target has failed."],
+  },
+  "Going back, and recovering": {
+    versions: ["/mnt/vol/project/report"],
+    mount: ["/mnt/past"],
+    "recover-config": ["--directory /srv/archive"],
+    adopt: [""],
+  },
+  "Moving in and out": {
+    import: [
+      "/media/card/project /mnt/vol/old",
+      "Keep the source until `scoutfs archive status` says that it can go.",
+    ],
+    export: ["--tar project.tar /mnt/vol/project"],
+  },
+  "Upkeep of the targets": {
+    rescan: ["--dry-run"],
+    reclaim: ["--dry-run"],
+    drain: ["old --onto new"],
+    upgrade: ["--dry-run"],
+    tape: ["list"],
+    "tape label": ["A00001L9"],
+    "tape list": [""],
+    "tape export": ["A00001L9"],
+    "tape import": [""],
+    "tape save": [""],
+    "tape rebuild": [""],
+    "tape forget": ["--dry-run A00001L9"],
+    "tape disable": ["A00001L9"],
+    "tape enable": ["A00001L9"],
+    "tape test": ["--size 2MiB A00002L9", "The exit status is 1 if any step has failed."],
+  },
+};
+
+export const exampleOf = (name: string, [words]: Lesson): string =>
+  `scoutfs archive ${name} ${words}`.trimEnd();
+
+/** Call it when all subcommands are declared. */
+export function addLessons(archive: CommandUnknownOpts): void {
+  const listed: CommandUnknownOpts[] = [];
+  for (const [group, lessons] of Object.entries(LESSONS)) {
+    for (const [name, lesson] of Object.entries(lessons)) {
+      const command = name.split(" ")
+        .reduce((parent, word) => parent.commands.find((sub) => sub.name() === word)!, archive);
+      const [, note] = lesson;
+      if (note !== undefined) command.addHelpText("after", `\n${note}`);
+      command.addHelpText("after", `\nExample:\n  ${exampleOf(name, lesson)}`);
+      if (command.parent === archive) listed.push(command.helpGroup(`${group}:`));
+    }
+  }
+  // The help lists commands and their groups in the order of this array.
+  (archive.commands as CommandUnknownOpts[]).sort((a, b) => listed.indexOf(a) - listed.indexOf(b));
+  archive.commandsGroup("Help:").helpCommand(
+    "help [command]",
+    "Show a command's options and example",
+  );
+}
