@@ -1,8 +1,8 @@
 /**
- * The test command: formatting, lint, types, then every test. Ends with one line of counts.
+ * The test command: formatting, lint, types, then tests of every layer. Ends with one line of counts.
  *
  * `deno task test [FILTER…]` runs only the test files whose path contains one of the words.
- * `--quick` checks the source, and adds a selection that takes a few minutes.
+ * `--rest` runs the tests that the command leaves out without arguments.
  * `--coverage` also reports which lines of the program the chosen tests have run.
  */
 
@@ -10,8 +10,9 @@ import { cpus } from "node:os";
 import { Coverage } from "./runner/coverage.ts";
 import { Failures } from "./runner/failures.ts";
 import { groupsOf } from "./runner/groups.ts";
+import { isFirst, isIn, testFiles } from "./runner/selection.ts";
 import { type FileResult, runTestFiles } from "./runner/test_file.ts";
-import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
+import { ensurePackages, FIRST_PACKAGES, TEST_PACKAGES } from "./setup.ts";
 
 /** A test file that takes longer hangs. */
 const FILE_MS = 10 * 60_000;
@@ -21,17 +22,6 @@ const YIELDING = 5;
 
 /** Folders below `tests/` whose tests use a processor all the time; those of long files first. */
 const COMPUTING = ["archive/sim/", "sim/", "crash/", "fuzz/", "fs/"];
-
-/** What `--quick` runs: each layer once, without mounts, servers or campaigns. */
-const QUICK = [
-  ...["house/", "format/", "fs/fuse/", "fs/ioctl/", "fs/ops/", "net/quorum/", "net/server/"],
-  ...["index/", "pack/", "state/"].map((f) => `archive/stored/${f}`),
-  ...["copy/", "nodes/", "restore/"].map((f) => `archive/transfer/${f}`),
-  "archive/base/policy/",
-];
-
-const isIn = (folders: string[], file: string) =>
-  folders.some((f) => file.startsWith(`tests/${f}`));
 
 const root = new URL("..", import.meta.url).pathname;
 const deno = Deno.execPath();
@@ -45,17 +35,6 @@ async function check(name: string, ...args: string[]): Promise<boolean> {
   if (!success) failures.keep(name, said);
   await show(`== ${name}\n${said}${success ? "" : `${name} failed\n`}`);
   return success;
-}
-
-/** All `*_test.ts` files below `dir`, sorted. */
-function testFiles(dir: string): string[] {
-  const found: string[] = [];
-  for (const entry of Deno.readDirSync(dir)) {
-    const path = `${dir}/${entry.name}`;
-    if (entry.isDirectory) found.push(...testFiles(path));
-    else if (entry.name.endsWith("_test.ts")) found.push(path);
-  }
-  return found.sort();
 }
 
 /** Writes to standard output, which may be a pipe that takes some now and some later. */
@@ -73,14 +52,13 @@ async function show(text: string): Promise<void> {
 /** Milliseconds that all processors together have had nothing to do. */
 const idleMs = (): number => cpus().reduce((sum, { times }) => sum + times.idle, 0);
 
-const OPTIONS = ["--quick", "--coverage"];
-const [isQuick, wantsCoverage] = OPTIONS.map((option) => Deno.args.includes(option));
+const OPTIONS = ["--rest", "--coverage"];
+const [isRest, wantsCoverage] = OPTIONS.map((option) => Deno.args.includes(option));
 const named = Deno.args.filter((arg) => !OPTIONS.includes(arg));
-const checksSource = isQuick || named.length === 0;
+const checksSource = !isRest && named.length === 0;
 const isChosen = (file: string) =>
-  !isQuick && named.length === 0 || named.some((word) => file.includes(word)) ||
-  isQuick && isIn(QUICK, file);
-const files = testFiles(`${root}tests`).map((file) => file.slice(root.length)).filter(isChosen);
+  named.length > 0 ? named.some((word) => file.includes(word)) : isFirst(file) !== isRest;
+const files = testFiles().filter(isChosen);
 if (files.length === 0) {
   console.error(`no test file has ${named.join(" or ")} in its path`);
   Deno.exit(1);
@@ -94,7 +72,7 @@ if (checksSource) {
 let hasTypes = true;
 // The type check uses one processor, so packages are installed and the first tests run beside it.
 const typesChecked = checkTypes();
-ensurePackages(TEST_PACKAGES);
+ensurePackages(checksSource ? FIRST_PACKAGES : TEST_PACKAGES);
 const coverage = wantsCoverage ? new Coverage(root) : null;
 const golden = Deno.makeTempDirSync({ prefix: "scoutfs-golden-" });
 const results = new Map<string, FileResult>();
@@ -140,7 +118,7 @@ await Promise.all([
 await shown;
 Deno.removeSync(golden, { recursive: true });
 
-if (checksSource) {
+if (named.length === 0) {
   const slowest = [...results].sort(([, a], [, b]) => b.seconds - a.seconds).slice(0, 20);
   await show("== slowest files; processor time is without mounts in the background\n");
   for (const [file, { seconds, processorSeconds }] of slowest) {

@@ -120,6 +120,10 @@ export const TEST_PACKAGES: PackageName[] = [
   "gfal",
   "gfalhttp",
 ];
+/** The first tests do without those that take long to install. */
+export const FIRST_PACKAGES = TEST_PACKAGES.filter((name) =>
+  !/^(chromium|samba|smb|gfal|fio|stress)/.test(name)
+);
 /** What the comparison with other filesystems needs besides. */
 export const BENCH_PACKAGES: PackageName[] = [
   ...TEST_PACKAGES,
