@@ -34,13 +34,19 @@ class Card {
   };
 
   /** "receipt", or the problems. `afterReading` runs when both files were found equal. */
-  async compare({ afterReading = () => {}, counterparts = this.ask } = {}): Promise<string> {
+  async compare(
+    {
+      afterReading = () => {},
+      counterparts = this.ask,
+      original = this.dir,
+      isOtherStorage = true,
+    } = {},
+  ): Promise<string> {
     const problems: string[] = [];
     let equal = 0;
     const receipt = await receiptFor({
-      original: this.dir,
-      // The model's inode numbers could meet those of the directory.
-      isOtherStorage: true,
+      original,
+      isOtherStorage,
       reader: new OriginalReader(this.rig.hashers),
       counterparts,
       tell({ name, result, reason }) {
@@ -105,6 +111,12 @@ allClear<Case>("compare: equal", cardTest, {
       disk.rename(disk.at("shoot/sub"), disk.at("shoot/real"));
       disk.create(disk.at("shoot/sub"), { mode: S_IFLNK | 0o777, target: "real" });
     }, /^sub different: it has another type$/),
+    async "a filesystem of unknown kind shows a file with contents as empty"(card, rig) {
+      await rig.copy({}, [rig.file("shoot/stub", 0).ino]);
+      const pair = { original: "/proc/version", counterparts: () => card.ask(["stub"]) };
+      assert.match(await card.compare({ ...pair, isOtherStorage: false }), /cannot tell/);
+      assert.match(await card.compare(pair), /other contents/);
+    },
     "the original is seen through each kind of filesystem"() {
       const time = { sec: 5, nsec: 7 }, ours = { ino: 9, mtime: time, ctime: time };
       const cut = { sec: 5, nsec: 0 };
