@@ -23,6 +23,9 @@ const YIELDING = 5;
 /** Folders below `tests/` whose tests use a processor all the time; those of long files first. */
 const COMPUTING = ["archive/sim/", "sim/", "crash/", "fuzz/", "fs/"];
 
+/** These keep changes uncommitted beside a stopped server or disk, so no sync(2) may reach them. */
+const UNSYNCED = ["mount/leaving_test", "mount/slow_devices_test"];
+
 const root = new URL("..", import.meta.url).pathname;
 const deno = Deno.execPath();
 const began = new Date().toISOString().replaceAll(":", "");
@@ -109,9 +112,13 @@ const goOn = async (first: Promise<void>, ...queues: string[][][]) => {
   await first;
   for (const queue of queues) await work(queue, YIELDING);
 };
+// Other tests of mounts call sync(2), which reaches the mounts of all namespaces.
+const unsynced = work(mounts.filter(([file]) => isIn(UNSYNCED, file)), 0);
+const laterMounts = mounts.filter(([file]) => !isIn(UNSYNCED, file));
+const workOnMounts = () => unsynced.then(() => work(laterMounts, 0));
 await Promise.all([
-  goOn(work(mounts, 0), commands, others, computing),
-  goOn(work(clusters, 0).then(() => work(mounts, 0)), commands, others, computing),
+  goOn(workOnMounts(), commands, others, computing),
+  goOn(work(clusters, 0).then(workOnMounts), commands, others, computing),
   goOn(work(others, YIELDING), commands, computing),
   goOn(typesChecked, computing, others, commands),
 ]);

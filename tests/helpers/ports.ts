@@ -7,6 +7,11 @@ import { listenSocket, localAddr, udpSocket } from "../../fs/sys/sockets.ts";
 
 const LOOPBACK = 0x7f000001;
 const FIRST = 20_000;
+/**
+ * A port is unbound before its first mount and between mounts, when another test file could find it
+ * free. So its process claims it until it exits, by a socket at this address and a port so much lower.
+ */
+const CLAIMS = { addr: 0x7fff0001, below: 10_000 };
 
 /**
  * Where the ports begin that the kernel gives to whoever asks for any: it could give one of ours.
@@ -27,7 +32,7 @@ export function freePort(): number {
   const count = firstOfKernel() - FIRST;
   for (let tries = 0; tries < count; tries++) {
     const port = FIRST + next++ % count;
-    if (isFree(port)) return port;
+    if (claim(port)) return port;
   }
   // All belong to the kernel here.
   const fd = listenSocket({ addr: LOOPBACK, port: 0 });
@@ -36,11 +41,12 @@ export function freePort(): number {
   return port;
 }
 
-function isFree(port: number): boolean {
+function claim(port: number): boolean {
   const at = { addr: LOOPBACK, port };
   try {
     closeFd(listenSocket(at));
     closeFd(udpSocket(at));
+    udpSocket({ addr: CLAIMS.addr, port: port - CLAIMS.below });
     return true;
   } catch (e) {
     if (e instanceof FsError && e.errno === EADDRINUSE) return false;
