@@ -121,6 +121,7 @@ archiveTest(
   mv nas away; start_agent; cmp original $MNT/f & reader=$!
   eventually 'scrape | grep -q "^scoutfs_archive_alert.*target nas"'
   eventually 'scrape | grep -q "^scoutfs_archive_oldest_waiter.* [1-9]"'
+  eventually 'scrape | grep -q "^scoutfs_archive_keeper.* 1$"'
   for name in $(grep -oh 'scoutfs_archive_\w*' ${import.meta.dirname}/../../packaging/*.{yml,json}); do
     has "$(scrape)" $'\n'$name'[{]'
   done

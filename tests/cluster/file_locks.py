@@ -16,6 +16,7 @@ import time
 from contextlib import suppress
 from multiprocessing import Pipe
 from multiprocessing.connection import wait as ready
+from pathlib import Path
 
 case, a, b = sys.argv[1:4]
 R, W, RW = os.O_RDONLY, os.O_WRONLY, os.O_RDWR
@@ -94,6 +95,9 @@ class Process:
 
     def waits(self, fd, kind, mode, start=0, length=0):
         self.pipe.send((lock, (fd, kind, mode, start, length, True)))
+        # A signal must find it in that call, and not still on its way there.
+        while "\nState:\tR" in Path(f"/proc/{self.pid}/status").read_text():
+            time.sleep(0.01)
         self.still_waits()
 
     def still_waits(self):

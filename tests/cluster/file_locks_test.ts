@@ -84,12 +84,15 @@ hostsTest("local_locks keeps them on their host, and all say so", { count: 2 }, 
   await until(() => everywhere(a) === 1, "locks to hold everywhere");
   await b.mount("local_locks");
   await until(() => everywhere(a) === 0, "the first host to learn of the second");
-  assert.ok(a.logged("warning: file locks do not hold on 1 of the other mounts"));
+  await until(
+    () => a.logged("warning: file locks do not hold on 1 of the other mounts"),
+    "the warning",
+  );
   assert.match((await b.scoutfs("stats", b.mnt)).out, /file_locks_everywhere +0/);
   await a.sh(`flock f flock -n ${b.mnt}/f true`);
   await b.sh("if flock f flock -n f true; then exit 1; fi");
   await b.umount();
   await until(() => everywhere(a) === 1, "locks to hold everywhere again");
-  assert.ok(a.logged("file locks hold on all nodes again"));
+  await until(() => a.logged("file locks hold on all nodes again"), "the log to say so");
   await leaveClean(hosts);
 });

@@ -120,6 +120,7 @@ print(len(tcp.makefile("rb").read()))`,
   ]);
   assert.equal(asNobody.out, "32\n", asNobody.err); // an error, without a payload
   await until(() => a.logged(`refused an election message from ${b.addr}`), "the refusal");
+  await until(() => a.logged("greeting from 127.0.0.1: it belongs to"), "the server's refusal");
   assert.equal(count(await a.log(), "greeting from 127.0.0.1: it belongs to user 65534"), 1);
   assert.doesNotMatch(await a.log(), /term 99/);
   assert.deepEqual(membership(a), before);

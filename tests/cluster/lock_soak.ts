@@ -87,8 +87,11 @@ class Soak {
       await until(() => kept.lines.length + lost.lines.length === 2, "two locks");
       assert.ok(await refused(other, "lost"));
       Deno.writeTextFileSync(`${this.#dir}/dead.${(await leader.control("rid")).trim()}`, "");
-      await leader.crash();
+      for (const pid of leader.servers()) Deno.kill(pid, "SIGKILL");
+      await leader.ended();
+      // Before the dead mount goes, or a program could count anew in the directory beneath.
       await Promise.all([this.stop([leader], true), lost.stop(true)]);
+      await leader.crash();
       await other.sh("flock -n lost true");
       await this.start(leader);
       for (const host of [other, leader]) assert.ok(await refused(host, "kept"));

@@ -32,6 +32,8 @@ logged() { grep -aq "$1" "$SCOUTFS_RUNTIME_DIR/mount.log"; }
 # No thread of a process is left but a zombie. A listing of /proc/PID/task cannot tell: it skips
 # threads while others exit.
 ended() { ! grep -Eqs '^(State:.[^ZX]|Threads:.([2-9]|1.))' /proc/"$1"/status; }
+# Other threads work on after kill -STOP, until the one that got the signal has run.
+freeze() { kill -STOP "$1"; eventually "grep -q '^State:.T' /proc/$1/status"; }
 child_of() { grep -ls "^PPid:.$1$" /proc/[0-9]*/status | cut -d/ -f3; }
 released() { eventually '[ -z "$(server)" ]'; }
 down() { umount "${1-$MNT}"; released; }

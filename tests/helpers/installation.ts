@@ -61,7 +61,12 @@ class Service {
   }
 
   async end(signal: Deno.Signal): Promise<void> {
-    if (this.isRunning) this.child.kill(signal);
+    try {
+      if (this.isRunning) this.child.kill(signal);
+    } catch (e) {
+      // It has just ended by itself, as a mount does after its unmount.
+      if (!(e instanceof Deno.errors.NotFound || e instanceof TypeError)) throw e;
+    }
     await bounded(`the end of ${this.name}`, this.#ended);
   }
 }

@@ -25,6 +25,21 @@ const LOOK = `
   stat -c '%n %t:%T' null disk
 `;
 
+/**
+ * After the last commit, umount(8) waits only a moment for the mount to give its devices up. A mount
+ * that still has them must say that it was too slow for that, and is then waited for.
+ */
+async function umountFreeing(v: TestVolume): Promise<void> {
+  const { length } = logOf(v);
+  assert.equal((await run("umount", [v.mnt])).code, 0);
+  if (v.servers().length === 0) return;
+  await until(
+    () => logOf(v).includes("leaves the cluster in the background", length),
+    "the log to say so",
+  );
+  await until(() => v.servers().length === 0, "the devices to be free");
+}
+
 async function lifeOfAVolume(v: TestVolume, type: string): Promise<void> {
   await v.mount();
   const table = await Deno.readTextFile("/proc/mounts");
@@ -72,7 +87,7 @@ mountTest("unmounted image files hold everything, and nothing holds them", {}, a
   await v.sh("seq 200000 > numbers; mkdir a b; ln numbers a/again; echo last > b/last; sync");
   const before = await v.sh("cksum numbers b/last");
   await v.sh("rm numbers; echo more >> b/last");
-  assert.equal((await run("umount", [v.mnt])).code, 0);
+  await umountFreeing(v);
   const copies = await run("sh", [
     "-c",
     "cp meta.img meta2; cp data.img data2; losetup -j data.img",
@@ -81,7 +96,6 @@ mountTest("unmounted image files hold everything, and nothing holds them", {}, a
   });
   assert.equal(copies.out, "", "its loop device went with the mount");
   const options = `metadev_path=${v.dir}/meta2,quorum_slot_nr=0,assume_fenced`;
-  await until(() => v.servers().length === 0, "the port to be free");
   assert.equal((await v.scoutfs("mount", "-o", options, `${v.dir}/data2`, v.mnt)).code, 0);
   assert.equal(await v.sh("cat b/last; ls"), "last\nmore\na\nb\n");
   assert.equal((await v.sh("cksum < a/again")).trim(), before.split(" numbers")[0]);
@@ -99,10 +113,8 @@ mountTest("mount points may be mount points already, of others", {}, async (v) =
 
 mountTest("a volume on block devices lives over unmounts", { loop: true }, async (v) => {
   await lifeOfAVolume(v, "fuseblk.scoutfs");
-  // umount waited for everything: the devices are free at once.
   await v.mount();
-  await v.umount();
-  assert.deepEqual(v.servers(), []);
+  await umountFreeing(v);
 });
 
 mountTest(

@@ -22,7 +22,7 @@ for (const loop of [true, false]) {
 adminTest(
   "SIGTERM commits a busy mount, which unmounts when its user has left",
   `up commit=3600; pid=$(server); exec 3>mnt/f; echo first >&3
-  kill $pid; eventually 'logged "so far are committed"'
+  kill $pid; eventually 'logged "so far are committed" && logged "is busy"'
   kill -9 $pid; eventually "ended $pid"; exec 3>&-
   up; pid=$(server); is "$(cat mnt/f)" first
   exec 3<mnt/f; kill $pid; eventually '[ $(grep -c "is busy" run/mount.log) = 2 ]'

@@ -48,6 +48,9 @@ mountTest("inodes and extents that cannot be give EIO, the rest works", {}, asyn
   await fails("mv counter elsewhere");
   await fails("cat extent");
   await v.sh("echo new > new && sync new && cat whole moved && rm whole && ln new newer");
+  // Another thread writes the log.
+  const path = `${v.dir}/run/mount.log`;
+  await until(() => Deno.readTextFileSync(path).includes("block 281474976710655"), "the log");
   const log = await v.log();
   assert.equal(log.match(/inode \d+: next_xattr_id 1152921504606846976/g)?.length, 1, log);
   assert.equal(log.match(/data extent .*: block 281474976710655, flags 0/g)?.length, 1, log);

@@ -61,7 +61,7 @@ mountTest("filled by ordinary programs and emptied, a volume has all its space",
     assert.ok(meta >= wanted, result);
     console.log(result);
   }
-  await v.umount();
+  await v.umountAndWait();
   const checked = await v.scoutfs("fsck", "-n", v.meta, v.data);
   assert.equal(checked.code, 0, checked.out);
 });

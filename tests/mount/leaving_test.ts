@@ -69,12 +69,8 @@ hostsTest("who keeps a mount alive in another namespace is named", { count: 1 },
     const named = `in the mount namespace of process ${keeper.pid} \\((sleep|unshare)\\)`;
     const [pid = 0] = a.servers();
     signal(processOf(pid), "SIGTERM");
-    let said = "";
-    for (let i = 0; i < 500 && !said.includes("it goes on"); i++) {
-      await new Promise((resolve) => setTimeout(resolve, 20));
-      said = await a.log();
-    }
-    assert.match(said, new RegExp(`asked to unmount, but .*it goes on.*${named}`));
+    await until(() => a.logged("it goes on"), "the refusal");
+    assert.match(await a.log(), new RegExp(`asked to unmount, but .*it goes on.*${named}`));
     const again = await a.tryMount();
     assert.equal(again.code, 1);
     assert.match(again.err, new RegExp(`in use: unmounted here.*${named}`));
@@ -125,8 +121,9 @@ hostsTest("df and umount do not wait for a server that is silent", ROOMY, async 
   await b.sh("touch one two; sync .");
   const before = await df();
   await b.sh("echo kept > one; ls");
-  const server = processOf(a.servers()[0]);
+  const [pid] = a.servers(), server = processOf(pid);
   signal(server, "SIGSTOP");
+  await until(() => /^State:.T/m.test(Deno.readTextFileSync(`/proc/${pid}/status`)), "its stop");
   assert.equal(await df(), before);
   await b.umount();
   await until(() => b.logged("the cluster does not answer"), "the log to say so");

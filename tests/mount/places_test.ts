@@ -15,7 +15,8 @@ adminTest(
   is "$(cat run/fs/scoutfs/*/mount_options/quorum_slot_nr)" 0
   mount -t tmpfs cover bound
   kill $pid; eventually 'logged "another mount covers .*/bound; it goes on"'
-  umount bound; kill $pid; eventually "ended $pid"
+  # The mount keeps trying, and may have ended before the second signal.
+  umount bound; kill $pid || ended $pid; eventually "ended $pid"
   is "$(grep " $PWD/" /proc/mounts | cut -d' ' -f1)" other`,
 );
 

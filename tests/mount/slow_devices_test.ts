@@ -11,7 +11,7 @@ const here = (path: string) => new URL(path, import.meta.url).pathname;
 const TREE = Deno.env.get("SCOUTFS_TREE") ?? here("../../fs");
 const SILENCE = Number(Deno.env.get("SCOUTFS_SILENCE") ?? 0);
 
-/** $META and $DATA become slow; `kill -STOP $data_disk` silences one. */
+/** $META and $DATA become slow; `freeze $data_disk` silences one. */
 const SLOW = `
   cc -O2 -o slowdisk '${here("../helpers/slowdisk.c")}' $(pkg-config --cflags --libs fuse3)
   mkdir slow-meta slow-data; META_IMAGE=$META
@@ -61,13 +61,13 @@ for (const method of ["auto", "aio", "threads"]) {
     # Open for writing too, it is read from our cache and not from the kernel's.
     hot() { cat <>"$MNT/hot"; }
     is "$(hot)" hot
-    kill -STOP $data_disk
+    freeze $data_disk
     cmp whole "$MNT/cold" & reader=$!
     dd if=/dev/zero of="$MNT/new" bs=1M count=200 conv=fsync status=none & writer=$!
     eventually '[ $(in_flight $DATA reads) -gt 0 -a $(in_flight $DATA writes) -gt 0 ]'
     sleep ${SILENCE}
     mkdir "$MNT/dir/made"; mv "$MNT/dir/made" "$MNT/dir/moved"
-    kill -STOP $meta_disk
+    freeze $meta_disk
     scoutfs df -p "$MNT" >/dev/null & asker=$!
     eventually '[ $(in_flight $META reads) -gt 0 ]'
     sleep ${SILENCE}
@@ -106,7 +106,7 @@ slowTest(
   # A commit can make the server read, which stops its thread. Idle mounts commit every ten seconds,
   # whatever the option says. So each mount keeps a change, under another lock than that of the file.
   mkdir "$MNT/a" second/b; sync "$MNT/a" second/b; touch "$MNT/a" second/b
-  kill -STOP $meta_disk
+  freeze $meta_disk
   sleep 1
   timeout -s KILL 20 cat second/f >read || :
   scoutfs status second >status || echo "exit $?" >>status
@@ -135,7 +135,7 @@ for (
     scoutfs mkfs -A -f ${slots} $META $DATA
     ${TWO_PATHS}
     first; echo kept >"$MNT/f"; ${before}
-    kill -STOP $meta_disk
+    freeze $meta_disk
     ${during} & joining=$!
     sleep 8
     kill -CONT $meta_disk
@@ -166,7 +166,7 @@ slowTest(
   python3 -c 'import ctypes, os, sys; assert ctypes.CDLL(None).prctl(41, 1, 0, 0, 0) == 0
 os.execvp(sys.argv[1], sys.argv[1:])' scoutfs mount -o $OPTIONS $DATA "$MNT"
   head -c 16M /dev/zero >"$MNT/cold"; sync "$MNT/cold"
-  kill -STOP $data_disk
+  freeze $data_disk
   dd if=/dev/zero of="$MNT/new" bs=1M count=200 status=none & writer=$!
   eventually '[ $(stat -c %s "$MNT/new") -ge $((64 << 20)) ]'
   dd if="$MNT/cold" of=/dev/null bs=1M iflag=direct status=none & reader=$!
@@ -187,7 +187,7 @@ for (
     `a mount is not gone while a device has its writes: ${end.split(/ ["$]/)[0]}`,
     `
     up; pid=$(server)
-    kill -STOP $data_disk
+    freeze $data_disk
     head -c 20M /dev/zero >"$MNT/f"
     eventually '[ $(in_flight $DATA writes) -gt 0 ]'
     ${end}
@@ -214,7 +214,7 @@ for (
     echo old >mnt/f; head -c 128M /dev/zero >mnt/large; sync mnt
     exec {f}>>mnt/f; touch mnt/f
     # The append is answered during a commit. Its block leaves the cache and cannot be read again.
-    kill -STOP $meta_disk; sync mnt/dir & syncer=$!
+    freeze $meta_disk; sync mnt/dir & syncer=$!
     eventually '[ $(in_flight $META writes) -gt 0 ]'
     echo new >&$f; exec {f}>&-
     # With O_RDWR: what the kernel caches, or is read with O_DIRECT, evicts nothing.

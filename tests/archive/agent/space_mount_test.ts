@@ -28,7 +28,8 @@ adminTest(
   mount --bind frozen nas
   pour second 60 & writer=$!
   eventually 'archive status 2>&1 | grep -q "writers .*1 write waiting on .*longest for"'
-  has "$(archive top)" 'WRITERS.*waiting on.*second/.*JOB.*releasing'
+  # The first waits end, since files that were copied earlier can still be released.
+  eventually 'has "$(archive top)" "WRITERS.*waiting on.*second/.*JOB.*releasing"'
   is "$(waiters)" 0
   cmp original $MNT/old
   echo small >$MNT/note
@@ -44,7 +45,7 @@ adminTest(
   mount --bind frozen nas
   fails 1 'Input/output error' pour third 60 & writer=$!
   eventually 'archive status 2>&1 | grep -q "1 write waiting"'
-  stop_agent; kill $(server); wait $writer; released`,
+  stop_agent; eventually 'waiting 1'; kill $(server); wait $writer; released`,
   SMALL,
 );
 
@@ -82,6 +83,7 @@ hostsTest(
     agent.start();
     try {
       await until(() => agent.term > 0, "a keeper");
+      await keeper.sh(`until getfattr -n ${FORECAST_XATTR} .archive/state; do sleep .1; done`);
       await writer.sh(`head -c 8M /dev/urandom >../noise
         for i in $(seq 80); do cp ../noise $i || exit; done`);
       await keeper.sh(`for i in 1 40 80; do cmp ${writer.dir}/noise $i || exit; done`);

@@ -120,7 +120,7 @@ END
   stop_agent
 
   # Whoever holds the dead mount keeps its device number taken.
-  exec 7<$MNT; old=$(stat -c %d $MNT); kill -9 $(server); eventually "! stat -f $MNT"
+  exec 7<$MNT; old=$(stat -c %d $MNT); kill -9 $(server); eventually "ended $(server) && ! stat -f $MNT"
   $DENO eval "
     import assert from 'node:assert/strict';
     import { AgentRequests } from '$CHECKOUT/archive/host/sockets/request_client.ts';

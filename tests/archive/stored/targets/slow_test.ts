@@ -32,7 +32,8 @@ const TWO_PARTS = LARGE.subarray(0, (8 << 20) + 9);
 /** A server and a target on it. The target's time passes only in pauses. */
 class Bench implements AsyncDisposable {
   readonly server = new FaultyS3();
-  readonly dir = Deno.makeTempDirSync({ prefix: "scoutfs-target-" });
+  /** In memory, since a sync on a disk that other tests fill can outlast `SHORT_MS`. */
+  readonly dir = Deno.makeTempDirSync({ dir: "/dev/shm", prefix: "scoutfs-target-" });
   readonly notes: string[] = [];
   now = Date.now();
   onPause = () => {};

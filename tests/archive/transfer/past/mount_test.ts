@@ -50,7 +50,7 @@ adminTest(
 
   # A filesystem whose server is stopped stands in for a file server that hangs.
   pack=$(ls nas/packs/*/* | grep -vFf old_packs); cp $pack $MNT/pack; mount --bind $MNT/pack $pack
-  kill -STOP $(server)
+  freeze $(server)
   dd <past/latest/hangs & cached=$!; dd iflag=direct <past/latest/hangs & direct=$!
   for reader in $cached $direct; do
     eventually "grep -q dd /proc/$reader/comm && grep -q 'State:.[DS]' /proc/$reader/status"
@@ -93,7 +93,7 @@ adminTest(
   start_agent --stage-only; refused 'quota exceeded' as_user cat $MNT/e/file; stop_agent
   is "$(sed -n /memory/p past.log)" ""
 
-  kill -STOP $(server); cat past/latest/d/file >/dev/null
+  freeze $(server); cat past/latest/d/file >/dev/null
   grep -q 'warning: stage_per_day .* memory: .* does not answer' past.log
   refused 'quota exceeded' get e
   # The past has the volume open for a moment whenever it writes its counts.
@@ -101,7 +101,7 @@ adminTest(
   cat past/latest/{e,f}/file >/dev/null; refused 'quota exceeded' cat past/latest/a/file
   # What it has counted alone reaches the volume.
   up; stop_past; start_agent --stage-only; refused 'quota exceeded' cat $MNT/f/file; stop_agent
-  start_past; kill -STOP $(server); get b; stop_past; kill -CONT $(server); down
+  start_past; freeze $(server); get b; stop_past; kill -CONT $(server); down
 `,
 );
 
