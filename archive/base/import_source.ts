@@ -84,10 +84,15 @@ export interface SourceEntry extends Fields {
   readonly isMountPoint?: boolean | undefined;
   /** Of a regular file in a stream. It can be read once, before the next entry is asked for. */
   readonly data?: {
-    /** Without its holes. */
-    readonly bytes: number;
-    read(): AsyncIterable<readonly [offset: number, bytes: Uint8Array]>;
+    /** What is no hole. */
+    readonly ranges: readonly Range[];
+    /** Its reads must take all of those ranges in order. */
+    open(): SourceFile;
   } | undefined;
+  /** Of a member of a stream: a later one has its name. */
+  readonly isSuperseded?: boolean | undefined;
+  /** Of a member of a stream whose checksum is wrong, or cannot be reached. */
+  readonly isDoubtful?: boolean | undefined;
   /** What could not be taken over. The entry then gives less access than its source. */
   readonly flaw?: string | undefined;
 }
@@ -110,6 +115,8 @@ export interface SourceProblem {
   readonly problem: string;
   /** All that it concerns is at or below this. Absent: the source may have anything else. */
   readonly path?: string | undefined;
+  /** Of the one member or object that it concerns, for exclusions. It need not be a proper path. */
+  readonly name?: string | undefined;
 }
 
 /** A directory comes before what is in it, if it comes at all. Nothing is below it after its end. */
@@ -123,13 +130,32 @@ export interface DirectoryEnd {
 
 /** What a listing of directories need not read. */
 export interface Selection {
-  isLeftOut(path: string): boolean;
+  isLeftOut(path: string, isDirectory?: boolean): boolean;
   /** The only names that are wanted of a directory. Null: all. */
   namesIn(dir: string): Iterable<string> | null;
 }
 
 /** `linked`: a file that has several names. */
 export type EntryKind = "directory" | "single" | "linked";
+
+/** What an import can leave open although it has no problem. It is stored in the volume. */
+export type NotChecked =
+  | "excluded"
+  | "no_checksum"
+  | "code_page"
+  | "attributes"
+  | "bag"
+  | "pipe"
+  | "older_version";
+
+/** What tar and zip files say of themselves once all entries were listed. */
+export interface Ending {
+  /** The entries that are no directories, as an earlier reading has counted them. Null for a pipe. */
+  readonly files: number | null;
+  /** The tar and zip files that are no longer what they were when the listing began. */
+  readonly changed: readonly string[];
+  readonly notChecked: readonly NotChecked[];
+}
 
 export interface SourceListing extends AsyncDisposable {
   /** For people: an absolute path or a URL. */
@@ -141,13 +167,21 @@ export interface SourceListing extends AsyncDisposable {
   readonly address: SourceAddress;
   /** A `tree` can change after it was listed. The others are files that hold a tree. */
   readonly kind: "tree" | "tar" | "stream";
+  /** Of tar and zip files: a text that changes whenever one of them does. */
+  readonly identity?: string;
+  /** It can be read only once, so `tops` and `find` know only the entries that have gone by. */
+  readonly isPipe?: boolean;
+  /** Reads the declarations and manifests of bags, where `address` leads to no contents. */
+  readonly bagReader?: SourceReader;
   /** The directories where a BagIt bag could begin. */
   readonly tops: readonly string[];
   /** Null unless that is a regular file. */
   find(path: string): Promise<SourceLocation | null>;
   /** What stays the same of a file when its source is mounted again, with other inode numbers. */
-  traitsOf(location: SourceLocation): string;
+  traitsOf(location: SourceLocation, path: string): string;
   entries(selection?: Selection): AsyncIterable<Listed>;
+  /** A tree has none: only a further pass that finds nothing new confirms its listing. */
+  end?(): Promise<Ending>;
   /**
    * A text that changes whenever the directory does, or anything in it but a directory. Null if that
    * cannot be told, and then `onEntry` may not have got all entries.

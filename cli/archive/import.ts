@@ -1,6 +1,7 @@
 /** `scoutfs archive import`. */
 
 import { resolve } from "node:path";
+import { unescape } from "node:querystring";
 import type { SourceListing } from "../../archive/base/import_source.ts";
 import { forgetImports, importTree } from "../../archive/transfer/import/import.ts";
 import type { ImportCounts, ImportEvent } from "../../archive/transfer/import/making.ts";
@@ -123,7 +124,7 @@ async function forget(report: Report, sources: readonly string[], dryRun: boolea
   const archive = await openArchive(env);
   for (const given of sources) {
     const source = isUrl(given) || given === "-"
-      ? given.replace(/\/+$/, "")
+      ? unescape(given).replace(/\/+$/, "")
       : realPath(resolve(given));
     await report.attempt(async () => {
       await forgetImports(archive, source, dryRun);

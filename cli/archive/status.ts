@@ -6,6 +6,7 @@ import {
   type FileStatus,
 } from "../../archive/service/status/status.ts";
 import { type ArchiveVerdict, LEVELS, verdictOf } from "../../archive/service/status/verdict.ts";
+import type { NotChecked } from "../../archive/base/import_source.ts";
 import type { ImportStatus, Need } from "../../archive/transfer/import/status.ts";
 import type { MediumStatus, VerifyRound } from "../../archive/stored/copies/health.ts";
 import type { LockStatus } from "../../archive/upkeep/reclaim/locks.ts";
@@ -69,8 +70,23 @@ function verifyingText({ bytes, ms, bytesPerSecond, everyMs, isTooSlow }: Verify
   return `${round}: too slow for verify.every (${durationText(everyMs)}), which needs ${needed}`;
 }
 
-function needText({ neededFor, uncopied, problems, checked }: ImportStatus): string {
-  if (neededFor === null) return `the source can go, as it was at ${localTime(checked!)}`;
+const NOT_CHECKED: Record<NotChecked, string> = {
+  excluded: "what was excluded",
+  no_checksum: "damage, since its compression has no checksum",
+  code_page: "whether its names are in code page 437",
+  attributes: "attributes that were left out",
+  bag: "the manifests of a bag",
+  pipe: "earlier streams, and what the maker of this one left out",
+  older_version: "the number of files, which an older version did not count",
+};
+
+function needText({ proof, neededFor, uncopied, problems }: ImportStatus): string {
+  if (proof !== null) {
+    const open = proof.notChecked.map((what) => NOT_CHECKED[what] ?? what).join("; ");
+    return `the source can go, as it was at ${localTime(proof.asOf)}${
+      open && ` (not checked: ${open})`
+    }`;
+  }
   const why: Record<Need, string> = {
     unfinished: "the import goes on, or was interrupted and must be repeated",
     uncopied: `${amountText(uncopied)} to be copied`,
@@ -81,8 +97,13 @@ function needText({ neededFor, uncopied, problems, checked }: ImportStatus): str
     tape_save:
       "its tree is not on tape yet: the agent writes it there, as does `scoutfs archive tape save`",
     other_import: "another import needs it",
+    uncompared:
+      "files that were already there had no copy to compare it with: repeat the import when they have one",
+    removed:
+      "imported files were removed, perhaps before their copy: repeat the import to get them back",
+    empty: "no file was found in it: is it the right one, and mounted?",
   };
-  return `keep the source: ${why[neededFor]}`;
+  return `keep the source: ${why[neededFor!]}`;
 }
 
 function rowsOf(env: HostEnv, status: ArchiveStatus, holders: ShownHolders): string[][] {
@@ -188,11 +209,12 @@ function printArchive(
       unserved: status.unserved.map((one) => ({ ...one, files: one.files.map(named) })),
       writers: writersJson(env, status.writers),
       rehearsals: status.rehearsals.map((one) => rehearsalJson(env, one)),
-      imports: status.imports.map((one) => ({
+      imports: status.imports.map(({ proof, ...one }) => ({
         ...one,
         ...named(one.path),
         ...jsonText("source", one.source),
-        canGo: one.neededFor === null,
+        canGo: proof !== null,
+        notChecked: proof?.notChecked ?? [],
       })),
       health: level,
       problems,

@@ -3,7 +3,7 @@
 import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Position, Volume } from "../../../fs/live/volume.ts";
-import { type ImportStatus, importStatuses } from "../../transfer/import/status.ts";
+import { importEvidence, type ImportStatus, importStatuses } from "../../transfer/import/status.ts";
 import { newestPointTime } from "../../stored/points/point.ts";
 import { survivable } from "../../base/errors.ts";
 import { type AgentStatus, hasMuteAgent, runningAgents } from "../../transfer/nodes/roster.ts";
@@ -196,6 +196,7 @@ async function readStatus(
 ): Promise<Omit<ArchiveStatus, "unreadableInodes">> {
   const { volume, policy } = archive;
   await volume.sync();
+  const imports = await importEvidence(archive);
   const targets = await Promise.all(
     archive.targets.entries().map(async ([name, target]) => {
       if (target instanceof ElsewhereTarget) return { name, problem: null, host: target.host };
@@ -255,7 +256,7 @@ async function readStatus(
     rules: await rulesStatus(archive),
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
-    imports: await importStatuses(archive, { hasAllCopies, newestPoint }),
+    imports: importStatuses(imports, { hasAllCopies, newestPoint }),
     ...packs,
   };
 }

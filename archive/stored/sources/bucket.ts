@@ -1,10 +1,13 @@
 /**
  * A bucket, or a prefix in one, as a source. An object's identity is its ETag.
  *
- * Invariant: each reply is checked for that ETag, since not all servers know `If-Match`.
+ * Invariants:
+ * - Each reply is checked for that ETag, since not all servers know `If-Match`.
+ * - A listed size is a claim until the object was read. One of 0 is checked at once: no copy will read it.
  */
 
 import type { S3 } from "@aws-sdk/client-s3";
+import { unescape } from "node:querystring";
 import * as v from "valibot";
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
 import { S_IFDIR, S_IFREG } from "../../../format/linux.ts";
@@ -13,20 +16,29 @@ import { DamageError, damageFrom, SourceAwayError, TargetError } from "../../bas
 import type {
   BucketSourceAddress,
   Listed,
+  Selection,
   SourceFile,
   SourceListing,
   SourceLocation,
 } from "../../base/import_source.ts";
+import { resultsInFlight } from "../../base/in_flight.ts";
 import { bucketAddress, EXPECTED_BUCKET, S3 as SETTINGS } from "../../base/policy/schema.ts";
 import { Connection, isReply, mayBeOfObject, type S3Env } from "../targets/s3/connection.ts";
 import { scoped } from "../targets/scope.ts";
 import { readingAhead } from "./read_ahead.ts";
 
 const NAME = "source";
+const READS_AT_ONCE = 16;
+const COLD = "is in cold storage: thaw it";
 
 function connect(address: BucketSourceAddress, env: S3Env): Connection {
-  const { success, output } = v.safeParse(SETTINGS, address);
-  if (success && bucketAddress(output).bucket !== "") return new Connection(NAME, output, env);
+  // A target's prefix may have no escapes, but the folders of a source have any names.
+  const url = URL.parse(address.s3),
+    folders = url?.pathname.split("/").filter(Boolean).map((name) => unescape(name)) ?? [];
+  if (url !== null) url.pathname = "";
+  const { success, output } = v.safeParse(SETTINGS, { ...address, s3: url?.href });
+  const settings = success && { ...output, s3: { ...output.s3, folders } };
+  if (settings && bucketAddress(settings).bucket !== "") return new Connection(NAME, settings, env);
   // The address may have keys in it.
   throw new FsError(EINVAL, `the source: ${EXPECTED_BUCKET}`);
 }
@@ -66,17 +78,23 @@ export class BucketReader implements Disposable {
       new DamageError(`its source ${connection.address.url}${path} ${what}`);
     const get = () =>
       connection.request("read", path, (s3) => this.#get(s3, location, into, offset));
+    let why = "has changed since the import: repeat the import to get what it has now";
     try {
-      if (await get()) return;
+      const found = await get();
+      if (found.identity === location.identity && found.size === location.size) return;
+      if (found.identity === location.identity) {
+        why =
+          `has ${found.size} bytes, but was listed with ${location.size}: copy it by other means`;
+      }
     } catch (e) {
       if (isReply(e, "NoSuchKey")) throw failure("is gone");
-      if (isReply(e, "InvalidObjectState")) throw failure("is in cold storage: thaw it");
+      if (isReply(e, "InvalidObjectState")) throw failure(COLD);
       if (!isReply(e, 412, 416)) {
         const cause = await this.#scoped(path, e, get);
         throw cause instanceof DamageError ? damageFrom([cause], ofSource(cause)) : away(cause);
       }
     }
-    throw failure("has changed since the import: repeat the import to get what it has now");
+    throw failure(why);
   }
 
   /** One object that the keys may not read must not make the whole source count as away. */
@@ -102,7 +120,7 @@ export class BucketReader implements Disposable {
     );
   }
 
-  /** Returns whether the object is still the same. */
+  /** Returns what the object is now. It fills `into` only if that is what was listed. */
   async #get(s3: S3, { path, identity, size }: SourceLocation, into: Uint8Array, offset: number) {
     const { bucket: Bucket, prefix } = this.#connection.address;
     const range = `${offset}-${offset + into.length - 1}`;
@@ -115,10 +133,11 @@ export class BucketReader implements Disposable {
     const body = Body!.transformToWebStream();
     const [, given, total = ContentLength] = /^bytes (\d+-\d+)\/(\d+)$/.exec(ContentRange ?? "") ??
       [];
-    const isSame = bare(ETag) === identity && Number(total) === size;
+    const found = { identity: bare(ETag), size: Number(total) };
+    const isSame = found.identity === identity && found.size === size;
     if (!isSame || (given ?? `0-${size - 1}`) !== range) {
       await body.cancel();
-      if (!isSame) return false;
+      if (!isSame) return found;
       throw this.#connection.failure(`the server ignored the range that was asked of ${path}`);
     }
     let at = 0;
@@ -127,7 +146,7 @@ export class BucketReader implements Disposable {
       at += chunk.length;
     }
     if (at < into.length) throw new Error("the reply was cut short");
-    return true;
+    return found;
   }
 
   [Symbol.dispose](): void {
@@ -170,7 +189,7 @@ export class BucketListing implements SourceListing {
 
   async find(path: string): Promise<SourceLocation | null> {
     for await (const { modifiedMs: _, ...location } of this.#objects(path)) {
-      if (location.path === path) return location;
+      if (location.path === path) return await this.#confirmed(location).catch(away);
     }
     return null;
   }
@@ -179,10 +198,44 @@ export class BucketListing implements SourceListing {
     return identity;
   }
 
-  async *entries(): AsyncIterable<Listed> {
-    for await (const object of this.#objects("")) {
-      if (object.path !== "") yield this.#entryOf(object);
+  async *entries(selection?: Selection): AsyncIterable<Listed> {
+    const listedOf = async (object: ListedObject): Promise<Listed | null> => {
+      const { path, size } = object;
+      if (path === "" && size === 0 || selection?.isLeftOut(path)) return null;
+      try {
+        return this.#entryOf(await this.#confirmed(object));
+      } catch (e) {
+        const isCold = isReply(e, "InvalidObjectState");
+        if (
+          !(e instanceof TargetError) || !(isReply(e, 403, 404, 409) || isCold || mayBeOfObject(e))
+        ) away(e);
+        return {
+          where: `${this.name}/${path}`,
+          path,
+          problem: isCold ? `it ${COLD}` : ofSource(e),
+        };
+      }
+    };
+    for await (const one of resultsInFlight(READS_AT_ONCE, this.#objects(""), listedOf)) {
+      if (one !== null) yield one;
     }
+  }
+
+  /** Ceph lists an object in a cloud tier with size 0, and Swift one that consists of segments. */
+  async #confirmed<T extends SourceLocation>(object: T): Promise<T> {
+    if (object.size > 0 || object.path.endsWith("/")) return object;
+    const connection = this.#connection, { bucket: Bucket, prefix } = connection.address;
+    return await connection.request("read", object.path, async (s3) => {
+      const { Body, ETag, ContentLength } = await s3.getObject({
+        Bucket,
+        Key: prefix + object.path,
+      });
+      const body = Body!.transformToWebStream();
+      let size = ContentLength ?? 0;
+      if (size > 0) await body.cancel();
+      else for await (const { length } of body) size += length;
+      return size === 0 ? object : { ...object, size, identity: bare(ETag) };
+    });
   }
 
   #entryOf({ modifiedMs, ...location }: ListedObject): Listed {

@@ -89,12 +89,17 @@ export class DirectoryListing implements SourceListing {
   /** Depth first, without nested generators: each level of those would handle every entry. */
   async *entries(selection = ALL): AsyncIterable<Listed> {
     const levels: Level[] = [];
-    const visit = async (parent: Descriptor, name: string, path: string): Promise<Listed> => {
+    const visit = async (
+      parent: Descriptor,
+      name: string,
+      path: string,
+    ): Promise<Listed | null> => {
       const flags = O_PATH | O_NOFOLLOW, above = levels.at(-1), began = Date.now();
       await using inode = new Descriptor(await parent.openAt(name, flags, path));
       const stat = await inode.stat();
-      if (stat.device === this.volumeDevice) return this.#problem(path, "it is the volume itself");
       above?.digest?.add(name, stat);
+      if (above && kindOf(stat) === "directory" && selection.isLeftOut(path, true)) return null;
+      if (stat.device === this.volumeDevice) return this.#problem(path, "it is the volume itself");
       const entry = await this.#describe(inode, stat, path);
       if ((stat.mode & S_IFMT) !== S_IFDIR) return entry;
       const only = selection.namesIn(path);
@@ -107,7 +112,7 @@ export class DirectoryListing implements SourceListing {
       };
     };
     try {
-      yield await visit(this.root, ".", "");
+      yield (await visit(this.root, ".", ""))!;
       for (let level; (level = levels.at(-1)) !== undefined;) {
         const { path, dir, names, digest } = level;
         const next = await names.next().catch((e: unknown) => this.#failure(path, e));
@@ -118,7 +123,8 @@ export class DirectoryListing implements SourceListing {
         } else {
           const own = below(path, next.value);
           if (selection.isLeftOut(own)) continue;
-          yield await visit(dir, next.value, own).catch((e) => this.#failure(own, e));
+          const listed = await visit(dir, next.value, own).catch((e) => this.#failure(own, e));
+          if (listed !== null) yield listed;
         }
       }
     } finally {

@@ -8,14 +8,18 @@ import { openFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
+import { survivable } from "../../base/errors.ts";
 import type { BucketSourceAddress, OpenSource, SourceListing } from "../../base/import_source.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
 import type { BucketReader } from "./bucket.ts";
 import { addressOf, DirectoryReader, identityOf, TO_READ } from "./directory.ts";
 import { DirectoryListing } from "./directory_listing.ts";
-import { StreamListing, type StreamOptions } from "./stream_listing.ts";
-import { isPacked, type Stream } from "./streams.ts";
+import { compressionOf } from "./compression.ts";
+import type { Packed, StreamOptions } from "./packed.ts";
+import { StreamListing } from "./stream_listing.ts";
+import { isTar } from "./tar_headers.ts";
 import { type Names, TarListing } from "./tar_listing.ts";
+import { type Stream, TarStream } from "./tar_stream.ts";
 
 /** Connections to buckets are kept, and end with `held`. */
 export function sourceOpener(
@@ -82,11 +86,11 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
   const others = paths.length - 1, address = addressOf(directory, await statOf(directory));
   const name = others === 0 ? paths[0] : `${paths[0]} and ${others} more`;
   const scope = others === 0 ? paths[0] : directory, key = paths.join("\0");
-  const names = { name, scope, key, address };
-  for (const path of paths) {
-    if (isPacked(await headOf(path))) {
-      return await listStreams(env, names, paths.map(streamOf), options);
-    }
+  const files = await Array.fromAsync(paths, lookAt);
+  const identity = files.map(({ identity }) => identity).join();
+  const names = { name, scope, key, address, identity, changed: () => changedAmong(files) };
+  if (files.some(({ format }) => format !== "plain")) {
+    return await listPacked(env, names, files, options);
   }
   await using stack = new AsyncDisposableStack();
   const listing = stack.use(new TarListing(names, env, options.idOf));
@@ -99,52 +103,85 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
   return listing;
 }
 
-async function headOf(path: string): Promise<Uint8Array> {
-  await using file = await openFile(path, { flags: TO_READ, blocking: true });
-  const head = new Uint8Array(TAR_BLOCK);
-  return head.subarray(0, await file.read(head, 0));
+interface GivenFile extends Pick<Packed, "name" | "identity"> {
+  readonly size: number;
+  readonly format: "plain" | "compressed" | "zip";
 }
 
-async function streamOf(path: string): Promise<Stream> {
-  const stat = await statOf(path);
-  async function* chunks() {
-    await using file = await openFile(path, { flags: TO_READ });
-    for (let at = 0;;) {
-      const chunk = new Uint8Array(READ_BYTES), length = await file.read(chunk, at);
-      if (length === 0) return;
-      yield chunk.subarray(0, length);
-      at += length;
-    }
+async function lookAt(name: string): Promise<GivenFile> {
+  await using file = await openFile(name, { flags: TO_READ, blocking: true });
+  const stat = await file.stat(), block = new Uint8Array(TAR_BLOCK);
+  const format = await formatOf(name, block.subarray(0, await file.read(block, 0)));
+  return { name, identity: identityOf(stat), size: stat.size, format };
+}
+
+async function formatOf(path: string, head: Uint8Array): Promise<GivenFile["format"]> {
+  if (isTar(head)) return "plain";
+  if (compressionOf(head)) return "compressed";
+  const isZip = head.toHex().startsWith("504b0") ||
+    await (await import("./zip.ts")).isZipFile(path);
+  return isZip ? "zip" : "plain";
+}
+
+async function changedAmong(files: readonly GivenFile[]): Promise<string[]> {
+  const changed: string[] = [];
+  for (const { name, identity } of files) {
+    if (await statOf(name).then(identityOf, survivable) !== identity) changed.push(name);
   }
-  return { name: path, path, size: stat.size, identity: identityOf(stat), chunks };
+  return changed;
 }
 
-async function listStreams(
+async function* chunksOf(path: string): AsyncIterable<Uint8Array> {
+  await using file = await openFile(path, { flags: TO_READ });
+  for (let at = 0;;) {
+    const chunk = new Uint8Array(READ_BYTES), length = await file.read(chunk, at);
+    if (length === 0) return;
+    yield chunk.subarray(0, length);
+    at += length;
+  }
+}
+
+async function listPacked(
   env: ListingEnv,
   names: Names,
-  streams: readonly (Stream | Promise<Stream>)[],
+  files: readonly GivenFile[],
   options: StreamOptions,
 ): Promise<SourceListing> {
   await using stack = new AsyncDisposableStack();
-  const listing = stack.use(new StreamListing(names, env, options));
-  for (const stream of await Promise.all(streams)) await listing.add(stream);
+  const listing = stack.use(new StreamListing(names, env, false));
+  for (const file of files) {
+    const { name, identity, format } = file, isFirst = file === files[0];
+    await listing.add(
+      format === "zip"
+        ? new (await import("./zip.ts")).ZipFile(name, identity, env, options)
+        : new TarStream({ ...file, isFirst, chunks: () => chunksOf(name) }, env, options),
+    );
+  }
   stack.move();
   return listing;
 }
 
 /** All streams that go to one place `to` are one source, so a later one replaces the files of an earlier. */
-export function listPipe(
+export async function listPipe(
   env: ListingEnv,
   chunks: Stream["chunks"],
   to: string,
   options: StreamOptions,
 ): Promise<SourceListing> {
-  const name = "standard input", address = { directory: "/", ino: 0 };
-  const stream = { name, path: null, size: null, identity: crypto.randomUUID(), chunks };
-  return listStreams(
-    env,
-    { name: `${name} into ${to || "."}`, scope: "-", key: `-\0${to}`, address },
-    [stream],
-    options,
+  const name = "standard input", identity = crypto.randomUUID();
+  const names = {
+    name: `${name} into ${to || "."}`,
+    scope: "-",
+    key: `-\0${to}`,
+    address: { directory: "/", ino: 0 },
+    identity,
+    changed: () => Promise.resolve([]),
+  };
+  await using stack = new AsyncDisposableStack();
+  const listing = stack.use(new StreamListing(names, env, true));
+  await listing.add(
+    new TarStream({ name, identity, size: null, isFirst: true, chunks }, env, options),
   );
+  stack.move();
+  return listing;
 }

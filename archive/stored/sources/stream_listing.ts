@@ -1,6 +1,9 @@
 /**
- * Lists tar streams as one source, each member as it comes by. A later member replaces an earlier one of
- * its name by the rules of a repeated import.
+ * Lists tar streams and zip files as one source, each member as it comes by. A later member replaces an
+ * earlier one of its name by the rules of a repeated import.
+ *
+ * A file is read twice. The first reading makes nothing: it counts the members, reaches the checksum, and
+ * notes what `find` and the reader of bags will ask for. Of a pipe, that is known only after its end.
  *
  * Invariant: a hard link leads only to an earlier member, never to anything else that has its name.
  */
@@ -8,164 +11,205 @@
 import { EINVAL } from "../../../format/errno.ts";
 import { S_IFDIR, S_IFMT, S_IFREG } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { Bytes } from "../../base/bytes.ts";
-import type { ArchiveEnv } from "../../base/env.ts";
-import { DamageError, SpoolError } from "../../base/errors.ts";
-import type { Listed, SourceEntry, SourceListing } from "../../base/import_source.ts";
+import { Bytes } from "../../base/bytes.ts";
+import type { ArchiveEnv, SpoolFile } from "../../base/env.ts";
+import { SpoolError, survivable } from "../../base/errors.ts";
+import type {
+  Ending,
+  Listed,
+  SourceEntry,
+  SourceFile,
+  SourceListing,
+  SourceLocation,
+  SourceProblem,
+  SourceReader,
+} from "../../base/import_source.ts";
 import { escaped, Tables } from "../../base/tables.ts";
-import { lengthOf } from "../pack/sparse_map.ts";
-import { type OpenStream, openStream, type Stream, UnpackError } from "./streams.ts";
-import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
-import type { TarHeader } from "./tar_headers.ts";
-import { membersOf, Named, type Names } from "./tar_listing.ts";
+import { clipped, lengthOf } from "../pack/sparse_map.ts";
+import { wholeBlocks } from "./holes.ts";
+import type { HardLink, Member, Packed } from "./packed.ts";
+import { pathOf } from "./tar_entries.ts";
+import { bagTopsIn, Named, type Names, traitsOfMember } from "./tar_listing.ts";
 
-/** Unless the user gives a limit, a source may unpack to so many times its size, and so much more. */
-const MOST_RATIO = 1000, MOST_BESIDE = 2 ** 30;
-const WRITE_BYTES = 1 << 20;
+type Data = NonNullable<SourceEntry["data"]>;
 
-export interface StreamOptions {
-  readonly idOf: IdLookup;
-  readonly maxUnpacked?: number | undefined;
-}
+const READ_BYTES = 1 << 20;
+/** The files by which a bag is checked. They are kept in the spool. */
+const OF_A_BAG = /^([^/]+\/)?(bagit|(tag)?manifest-\w+)\.txt$/;
+const NOTHING_TO_CLOSE = { [Symbol.asyncDispose]: () => Promise.resolve() };
 
-/** Reads forward only. Its first failure is that of every later read. */
-class TarStream {
-  #failure: unknown;
-
-  constructor(private readonly bytes: Bytes) {}
-
-  readonly read = async (offset: number, length: number): Promise<Uint8Array> => {
-    const { bytes } = this;
-    if (this.#failure) throw this.#failure;
-    if (offset < bytes.position) throw new FsError(EINVAL, "its data has gone by");
-    try {
-      await bytes.pass(offset - bytes.position, () => {});
-      return (await bytes.take(length)).slice();
-    } catch (e) {
-      throw this.#failure = e;
-    }
-  };
-
-  /** What tar would pass over in silence must not be lost, and a checksum comes at the very end. */
-  async requireEnd(): Promise<void> {
-    const { bytes } = this, end = bytes.position;
-    while (!await bytes.isAtEnd()) {
-      if (bytes.upTo(Infinity).every((byte) => byte === 0)) continue;
-      throw new DamageError(`its members end before byte ${end}, but other data follows`);
-    }
-  }
-
-  dataOf({ at, size, ranges: given }: TarHeader): NonNullable<SourceEntry["data"]> {
-    const ranges = given ?? [{ offset: 0, length: size }], { read } = this;
+const dataOf = ({ ranges, size, chunks }: Pick<Member, "ranges" | "size" | "chunks">): Data => ({
+  ranges,
+  open() {
+    const all = chunks(), bytes = new Bytes(all);
     return {
-      bytes: lengthOf(ranges),
-      async *read() {
-        let from = at;
-        for (const { offset, length } of ranges) {
-          for (let done = 0; done < length; done += WRITE_BYTES) {
-            yield [offset + done, await read(from + done, Math.min(WRITE_BYTES, length - done))];
-          }
-          from += length;
+      dataRanges: () => wholeBlocks(ranges, size),
+      async read(into, offset) {
+        into.fill(0);
+        for (const range of clipped(ranges, { offset, length: into.length })) {
+          await bytes.pass(range.length, (part, at) => into.set(part, range.offset + at));
         }
       },
+      [Symbol.asyncDispose]: async () => void await all.return(),
     };
-  }
-}
+  },
+});
+
+const GONE_BY: Data = {
+  ranges: [],
+  open() {
+    throw new FsError(EINVAL, "it is a hard link to a member that was not imported");
+  },
+};
 
 export class StreamListing extends Named implements SourceListing {
-  readonly tops = [];
   readonly kind = "stream";
+  readonly #held = new AsyncDisposableStack();
   readonly #tables: Tables;
-  readonly #opened = new AsyncDisposableStack();
-  readonly #streams: (OpenStream & Stream)[] = [];
-  #members = 0;
+  readonly #all: Packed[] = [];
+  #kept: SpoolFile | undefined;
+  #keptBytes = 0;
+  /** How many members that are no directories the first reading has met. */
+  #files = 0;
+  /** The only reading of a pipe. */
+  #begun: { first: IteratorResult<Listed>; rest: AsyncIterable<Listed> } | undefined;
 
   constructor(
     names: Names,
-    private readonly env: Pick<ArchiveEnv, "spool" | "monitor" | "signal">,
-    private readonly options: StreamOptions,
+    private readonly env: Pick<ArchiveEnv, "spool">,
+    readonly isPipe: boolean,
   ) {
     super(names);
-    this.#tables = this.#opened.use(new Tables(env.spool));
-    this.#tables.define("CREATE TABLE names(path TEXT PRIMARY KEY, entry) WITHOUT ROWID");
+    this.#tables = this.#held.use(new Tables(env.spool));
+    // The members that the first reading has met, and those that the second has met so far.
+    this.#tables.define(`CREATE TABLE names(path TEXT PRIMARY KEY, entry) WITHOUT ROWID;
+      CREATE TABLE passed(path TEXT PRIMARY KEY, entry) WITHOUT ROWID`);
   }
 
-  /** Throws unless it can be unpacked. */
-  async add(stream: Stream): Promise<void> {
-    this.#streams.push({ ...stream, ...this.#opened.use(await openStream(stream)) });
+  /** Throws if it cannot be unpacked at all. */
+  async add(packed: Packed): Promise<void> {
+    const nr = this.#all.push(packed) - 1;
+    const reading = this.#read(nr, "names");
+    if (this.isPipe) this.#begun = { first: await reading.next(), rest: this.#held.use(reading) };
+    else for await (const one of reading) if ("inode" in one) this.#files++;
   }
 
-  find(): Promise<null> {
-    return Promise.resolve(null);
+  get tops(): string[] {
+    return bagTopsIn(this.#tables);
   }
 
-  traitsOf(): string {
-    return "";
+  find(path: string): Promise<SourceLocation | null> {
+    return Promise.resolve(this.#named("names", path)?.location ?? null);
   }
+
+  traitsOf(_: SourceLocation, path: string): string {
+    return traitsOfMember(this.#named("names", path));
+  }
+
+  readonly bagReader: SourceReader = {
+    ...NOTHING_TO_CLOSE,
+    open: ({ path, at, size }): Promise<SourceFile> =>
+      at === undefined
+        ? Promise.reject(new FsError(EINVAL, `${this.name}: ${path} cannot be read`))
+        : Promise.resolve(this.#keptData(at, size).open()),
+  };
 
   async *entries(): AsyncIterable<Listed> {
-    for (const [nr, stream] of this.#streams.entries()) {
-      const tar = new TarStream(stream.tar), { name } = stream;
-      try {
-        for await (const { header } of membersOf(this.env, name, tar.read, nr === 0)) {
-          this.#requireWithinLimit(stream, header);
-          yield this.#listed(stream, tar, header);
-        }
-        await tar.requireEnd();
-      } catch (e) {
-        if (!(e instanceof FsError) || e instanceof SpoolError) throw e;
-        const rest = e instanceof UnpackError
-          ? "what was imported from it may be damaged or incomplete"
-          : "nothing behind that is imported";
-        yield { where: name, problem: `${e.message.replace(`${name}: `, "")}: ${rest}` };
+    if (this.#begun === undefined) {
+      for (const nr of this.#all.keys()) yield* this.#read(nr, "passed");
+    } else if (!this.#begun.first.done) {
+      yield this.#begun.first.value;
+      yield* this.#begun.rest;
+    }
+  }
+
+  async end(): Promise<Ending> {
+    const notChecked = this.#all.flatMap((packed) => [...packed.notChecked]);
+    return { files: this.isPipe ? null : this.#files, changed: await this.changed(), notChecked };
+  }
+
+  async *#read(nr: number, table: "names" | "passed"): AsyncGenerator<SourceEntry | SourceProblem> {
+    const packed = this.#all[nr];
+    for await (const one of packed.members()) {
+      const listed = "fields" in one
+        ? await this.#entryOf(nr, one, table === "names")
+        : "linkTo" in one
+        ? this.#linked(packed, one, table)
+        : one;
+      if ("problem" in listed) {
+        yield listed;
+        continue;
+      }
+      const { path, inode } = listed, text = JSON.stringify({ ...listed, data: undefined });
+      this.#tables.run(`REPLACE INTO ${table} VALUES(?, ?)`, escaped(path), text);
+      yield {
+        ...listed,
+        isSuperseded: table === "passed" && this.#named("names", path)?.inode !== inode,
+      };
+    }
+  }
+
+  async #entryOf(nr: number, member: Member, keepsBags: boolean): Promise<SourceEntry> {
+    const { identity, isDoubtful } = this.#all[nr],
+      { fields, size, fields: { path, mode } } = member;
+    if ((mode & S_IFMT) === S_IFDIR) return { ...fields, location: null };
+    // A later reading that is sound must replace what a doubtful one has made.
+    const revision = ["", `${identity} ${member.at}${isDoubtful ? " doubtful" : ""}`] as const;
+    const entry = { ...fields, inode: `${nr} ${member.at}`, revision, isDoubtful };
+    if ((mode & S_IFMT) !== S_IFREG) return { ...entry, location: null };
+    const location = { path, identity, size }, at = this.#keptBytes;
+    return keepsBags && OF_A_BAG.test(path) && await this.#keep(member)
+      ? { ...entry, location: { ...location, at }, data: this.#keptData(at, size) }
+      : { ...entry, location, data: dataOf(member) };
+  }
+
+  /** Returns whether it could be read. If not, its import will tell why. */
+  async #keep({ ranges, size, chunks }: Member): Promise<boolean> {
+    if (lengthOf(ranges) < size) return false;
+    this.#kept ??= this.#held.use(this.env.spool.create());
+    try {
+      for await (const chunk of chunks()) {
+        await this.#kept.write(chunk, this.#keptBytes);
+        this.#keptBytes += chunk.length;
+      }
+      return true;
+    } catch (e) {
+      if (survivable(e) instanceof SpoolError) throw e;
+      return false;
+    }
+  }
+
+  #keptData(at: number, size: number): Data {
+    const kept = this.#kept!;
+    async function* chunks() {
+      for (let done = 0; done < size; done += READ_BYTES) {
+        const chunk = new Uint8Array(Math.min(READ_BYTES, size - done));
+        await kept.read(chunk, at + done);
+        yield chunk;
       }
     }
+    return dataOf({ ranges: [{ offset: 0, length: size }], size, chunks });
   }
 
-  #requireWithinLimit(stream: OpenStream, { next, path }: TarHeader): void {
-    const most = this.options.maxUnpacked ?? MOST_RATIO * stream.packedBytes() + MOST_BESIDE;
-    if (next <= most) return;
-    throw new DamageError(
-      `with ${path} it unpacks to more than ${most} bytes (see --max-unpacked)`,
-    );
-  }
-
-  #listed({ name, identity }: Stream, tar: TarStream, header: TarHeader): Listed {
+  #linked(packed: Packed, { name, linkTo }: HardLink, table: string): SourceEntry | SourceProblem {
     try {
-      const path = pathOf(header.path);
-      const entry = header.type === "1" ? this.#linked(header) : this.#member(header, identity);
-      this.#tables.run("REPLACE INTO names VALUES(?, ?)", escaped(path), JSON.stringify(entry));
-      if (entry.location === null) return { ...entry, path };
-      // Of a link whose earlier member was not imported, the data has gone by.
-      const data = tar.dataOf(header.type === "1" ? { ...header, at: 0, size: 1 } : header);
-      return { ...entry, path, data };
+      const path = pathOf(name), entry = this.#named(table, pathOf(linkTo));
+      if (entry?.inode !== undefined) {
+        return { ...entry, path, ...entry.location && { data: GONE_BY } };
+      }
+      throw new FsError(EINVAL, `it is a hard link to ${linkTo}, which is no earlier file`);
     } catch (e) {
       if (!(e instanceof FsError) || e instanceof SpoolError) throw e;
-      return { where: `${name}: ${header.path}`, problem: e.message };
+      return { where: `${packed.name}: ${name}`, name, problem: e.message };
     }
   }
 
-  #member(header: TarHeader, identity: string): SourceEntry {
-    const entry = entryOf(header, this.options.idOf), type = entry.mode & S_IFMT;
-    if (type === S_IFDIR) return { ...entry, location: null };
-    const location = type === S_IFREG ? { path: entry.path, identity, size: header.size } : null;
-    return {
-      ...entry,
-      location,
-      inode: `${this.#members++}`,
-      revision: ["", `${identity} ${header.at}`],
-    };
-  }
-
-  #linked({ linkPath }: TarHeader): SourceEntry {
-    const sql = "SELECT entry FROM names WHERE path = ?";
-    const found = this.#tables.one<{ entry: string }>(sql, escaped(pathOf(linkPath)));
-    const entry: SourceEntry | null = JSON.parse(found?.entry ?? "null");
-    if (entry?.inode !== undefined) return entry;
-    throw new FsError(EINVAL, `it is a hard link to ${linkPath}, which is no earlier file`);
+  #named(table: string, path: string): SourceEntry | null {
+    const sql = `SELECT entry FROM ${table} WHERE path = ?`;
+    return JSON.parse(this.#tables.one<{ entry: string }>(sql, escaped(path))?.entry ?? "null");
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.#opened.disposeAsync();
+    return this.#held.disposeAsync();
   }
 }

@@ -27,6 +27,7 @@ const TYPES = new Map(Object.entries({
   "6": linux.S_IFIFO,
 }));
 const NO_ID = 2 ** 32 - 1, MAJORS = 1 << 12, MINORS = 1 << 20;
+const SET_UID = 0o4000, SET_GID = 0o2000;
 const ACL_TAGS = new Map([
   ["user", [acl.ACL_USER_OBJ, acl.ACL_USER]],
   ["group", [acl.ACL_GROUP_OBJ, acl.ACL_GROUP]],
@@ -46,6 +47,10 @@ export function pathOf(given: string): string {
   if (names.includes("..")) refuse(`the name ${given} has .. in it`);
   return names.join("/");
 }
+
+/** A file whose source names no owner or group becomes root's, and must not run with root's rights. */
+export const forNamedOwners = (mode: number, hasUid: boolean, hasGid: boolean): number =>
+  mode & ~(hasUid ? 0 : SET_UID) & ~(hasGid ? 0 : SET_GID);
 
 function timeOf(text: string, onFlaw: OnFlaw): Time {
   const [all, minus, whole = "0", fraction = ""] = /^(-?)(\d{1,15})(?:\.(\d*))?$/.exec(text) ?? [];
@@ -160,7 +165,7 @@ export function entryOf(header: TarHeader, idOf: IdLookup): Omit<SourceEntry, "l
   const mode = kind | modeOf(header.mode >= 0 ? header.mode % 0o10000 : 0o700, xattrs, onFlaw);
   const entry = {
     path: pathOf(header.path),
-    mode,
+    mode: forNamedOwners(mode, header.hasUid, header.hasGid),
     uid,
     gid,
     rdev: (major << 8 | minor & 0xff | minor >>> 8 << 20) >>> 0,

@@ -22,6 +22,9 @@ export interface TarHeader {
   readonly mode: number;
   readonly uid: number;
   readonly gid: number;
+  /** False where the number 0 only stands for a missing one: it is blank, or has another name than root's. */
+  readonly hasUid: boolean;
+  readonly hasGid: boolean;
   readonly mtime: number;
   readonly major: number;
   readonly minor: number;
@@ -49,6 +52,8 @@ const FIELDS = {
   checksum: [148, 8],
   linkName: [157, 100],
   magic: [257, 6],
+  uname: [265, 32],
+  gname: [297, 32],
   major: [329, 8],
   minor: [337, 8],
   prefix: [345, 155],
@@ -62,6 +67,8 @@ const OLD_MAP = {
 };
 /** No data follows these, whatever their size says. */
 const WITHOUT_DATA = "123456";
+/** What the number 0 is called on Linux, BSD and AIX. */
+const ROOT_NAMES = ["root", "wheel", "system"];
 
 type Field = readonly [at: number, length: number];
 
@@ -89,7 +96,7 @@ const decimal = (text: string | undefined): number => /^\d{1,16}$/.test(text ?? 
 const isCount = (n: number): boolean => Number.isSafeInteger(n) && n >= 0;
 
 /** Old programs summed signed bytes. */
-export function isHeader(block: Uint8Array): boolean {
+function isHeader(block: Uint8Array): boolean {
   const [from, length] = FIELDS.checksum, wanted = numberOf(block, FIELDS.checksum);
   let sum = 0, high = 0;
   for (let i = 0; i < TAR_BLOCK; i++) {
@@ -99,6 +106,10 @@ export function isHeader(block: Uint8Array): boolean {
   }
   return wanted === sum || wanted === sum - 256 * high;
 }
+
+/** By its first block. */
+export const isTar = (head: Uint8Array): boolean =>
+  head.length === TAR_BLOCK && (isHeader(head) || head.every((byte) => byte === 0));
 
 const damaged = (what: string, at: number) => new DamageError(`${what} at byte ${at} is damaged`);
 
@@ -160,8 +171,18 @@ export async function readHeader(
     const next = at + TAR_BLOCK + size + paddingOf(size);
     if (type === "g" && at === start) {
       const numbers = { mode: 0, uid: 0, gid: 0, mtime: 0, major: 0, minor: 0, size: 0 };
-      const { records } = extended;
-      return { ...numbers, type, path: "", linkPath: "", records, at: next, next, ranges: null };
+      const { records } = extended, owners = { hasUid: false, hasGid: false };
+      return {
+        ...numbers,
+        ...owners,
+        type,
+        path: "",
+        linkPath: "",
+        records,
+        at: next,
+        next,
+        ranges: null,
+      };
     }
     at = next;
   }
@@ -181,6 +202,11 @@ async function memberOf(
   if (!isCount(stored)) throw damaged("the size", headerAt);
   const prefix = textOf(block, FIELDS.magic) === "ustar" ? textOf(block, FIELDS.prefix) : "";
   const name = textOf(block, FIELDS.name), isDevice = type === "3" || type === "4";
+  const hasId = (id: "uid" | "gid", name: "uname" | "gname") =>
+    number(FIELDS[id], id) !== 0 || ROOT_NAMES.includes(
+      records.get(name) || textOf(block, FIELDS[name]) ||
+        (textOf(block, FIELDS[id]).trim() && "root"),
+    );
   const dataAt = headerAt + TAR_BLOCK;
   const layout = type === "S"
     ? await oldSparse(read, block, dataAt, stored)
@@ -193,6 +219,8 @@ async function memberOf(
     mode: numberOf(block, FIELDS.mode),
     uid: number(FIELDS.uid, "uid"),
     gid: number(FIELDS.gid, "gid"),
+    hasUid: hasId("uid", "uname"),
+    hasGid: hasId("gid", "gname"),
     mtime: numberOf(block, FIELDS.mtime),
     major: isDevice ? number(FIELDS.major, "SCHILY.devmajor") : 0,
     minor: isDevice ? number(FIELDS.minor, "SCHILY.devminor") : 0,

@@ -9,9 +9,11 @@ import { EINVAL } from "../../../format/errno.ts";
 import { S_IFDIR, S_IFMT, S_IFREG } from "../../../format/linux.ts";
 import { textOfBytes } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { Bytes } from "../../base/bytes.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { DamageError, SpoolError } from "../../base/errors.ts";
 import type {
+  Ending,
   Listed,
   SourceEntry,
   SourceListing,
@@ -21,9 +23,9 @@ import type {
 import { escaped, Tables, unescaped } from "../../base/tables.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
-import { lastingPartOf } from "./directory.ts";
-import { isTar } from "./streams.ts";
-import { readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
+import { timeText } from "./directory.ts";
+import { requireEnd } from "./tar_end.ts";
+import { isTar, readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
 
 /** A tar file that is open. `path` and `identity` are those of its members' locations. */
 export interface TarFile extends SourceLocation {
@@ -50,10 +52,26 @@ function readerOf(tar: TarFile): ReadTar {
   };
 }
 
+/** By their first bytes, in hexadecimal. */
+const OTHER_FORMATS = Object.entries({
+  "504b0": "a zip file must be given by its name, and not compressed again",
+  "377abcaf271c": "7z files are not supported: unpack it, and import that directory",
+  "526172211a07": "RAR files are not supported: unpack it, and import that directory",
+  "894c5a4f": "lzop is not supported: import the output of `lzop -dc` as -",
+});
+
+/** Names the format of `head` where it is a known one. */
+export function noTarFile(name: string, head: Uint8Array, otherwise: string): FsError {
+  const why = OTHER_FORMATS.find(([magic]) => head.toHex().startsWith(magic))?.[1];
+  return new FsError(EINVAL, `${name}: ${why ?? otherwise}`);
+}
+
+export class IncrementalDumpError extends FsError {}
+
 async function requireTar(tar: TarFile): Promise<void> {
   const block = new Uint8Array(TAR_BLOCK);
   if (isTar(block.subarray(0, await tar.read(block, 0)))) return;
-  throw new FsError(EINVAL, `${tar.name}: it is neither a directory nor a tar file`);
+  throw noTarFile(tar.name, block, "it is neither a directory nor a tar file");
 }
 
 /** GNU tar lists each directory of a dump: `N` is a file of an earlier dump, `R` and `T` are a rename. */
@@ -71,9 +89,10 @@ export async function* membersOf(
   name: string,
   read: ReadTar,
   isFirst: boolean,
+  hasWarned = false,
 ) {
   using phase = monitor.begin(`reading ${name}`, "member");
-  let globals: TarHeader["records"] = new Map(), hasWarned = false;
+  let globals: TarHeader["records"] = new Map();
   for (
     let start = 0, header;
     (header = await readHeader(read, start, globals));
@@ -87,7 +106,7 @@ export async function* membersOf(
     }
     if (await isIncremental(read, header, isFirst)) {
       const why = "it is an incremental dump, whose renames and deletions are not applied";
-      throw new FsError(
+      throw new IncrementalDumpError(
         EINVAL,
         `${name}: ${why}: unpack the dumps with \`tar -G\`, and import that`,
       );
@@ -97,16 +116,33 @@ export async function* membersOf(
   }
 }
 
-export type Names = Pick<SourceListing, "name" | "scope" | "key" | "address">;
+export interface Names extends Pick<SourceListing, "name" | "scope" | "key" | "address"> {
+  readonly identity: string;
+  /** Looks at the files again. */
+  changed(): Promise<Ending["changed"]>;
+}
+
+export const traitsOfMember = (entry: SourceEntry | null): string =>
+  entry?.location ? `${entry.location.size} ${timeText(entry.mtime)}` : "none";
+
+/** A bag is packed with its own directory, or from within it. It needs a table `names` of paths. */
+export function bagTopsIn(tables: Tables): string[] {
+  const sql = "SELECT path FROM names WHERE path GLOB '*/bagit.txt' AND path NOT GLOB '*/*/*'";
+  const paths = tables.all<{ path: string }>(sql).map(({ path }) => unescaped(path));
+  return ["", ...paths.map((path) => path.slice(0, path.indexOf("/")))];
+}
 
 export class Named {
   readonly name;
   readonly scope;
   readonly key;
   readonly address;
+  readonly identity;
+  protected readonly changed;
 
   constructor(names: Names) {
     ({ name: this.name, scope: this.scope, key: this.key, address: this.address } = names);
+    ({ identity: this.identity, changed: this.changed } = names);
   }
 }
 
@@ -154,12 +190,13 @@ export class TarListing extends Named implements SourceListing {
     return last;
   }
 
-  /** What tar would pass over in silence must not be lost with the source. */
-  async #requireEnd({ size }: TarFile, read: ReadTar, end: number): Promise<void> {
-    for (let at = end; at < size; at += WINDOW_BYTES) {
-      if ((await read(at, Math.min(WINDOW_BYTES, size - at))).every((byte) => byte === 0)) continue;
-      throw new DamageError(`its members end at byte ${end}, but other data follows`);
+  #requireEnd({ size }: TarFile, read: ReadTar, end: number): Promise<void> {
+    async function* rest() {
+      for (let at = end; at < size; at += WINDOW_BYTES) {
+        yield await read(at, Math.min(WINDOW_BYTES, size - at));
+      }
     }
+    return requireEnd(new Bytes(rest()), end);
   }
 
   #note(problem: SourceProblem): void {
@@ -173,7 +210,7 @@ export class TarListing extends Named implements SourceListing {
       this.#tables.run("REPLACE INTO names(path, member) VALUES(?, ?)", escaped(path), member);
     } catch (e) {
       if (!(e instanceof FsError) || e instanceof SpoolError) throw e;
-      this.#note({ where: `${tar.name}: ${header.path}`, problem: e.message });
+      this.#note({ where: `${tar.name}: ${header.path}`, name: header.path, problem: e.message });
     }
   }
 
@@ -198,11 +235,8 @@ export class TarListing extends Named implements SourceListing {
     return this.#tables.one<Row>(`${NAMED} AND path = ?`, escaped(path));
   }
 
-  /** A bag is packed with its own directory, or from within it. */
   get tops(): string[] {
-    const sql = "SELECT path FROM names WHERE path GLOB '*/bagit.txt' AND path NOT GLOB '*/*/*'";
-    const paths = this.#tables.all<{ path: string }>(sql).map(({ path }) => unescaped(path));
-    return ["", ...paths.map((path) => path.slice(0, path.indexOf("/")))];
+    return bagTopsIn(this.#tables);
   }
 
   find(path: string): Promise<SourceLocation | null> {
@@ -210,9 +244,13 @@ export class TarListing extends Named implements SourceListing {
     return Promise.resolve(row === undefined ? null : entryOfRow(row).location);
   }
 
-  /** Those of the tar file. */
-  traitsOf({ identity }: SourceLocation): string {
-    return lastingPartOf(identity);
+  traitsOf(_: SourceLocation, path: string): string {
+    return traitsOfMember(entryOfRow(this.#named(path)!));
+  }
+
+  async end(): Promise<Ending> {
+    const [[files]] = this.#tables.lists(`SELECT count(*) FROM (${NAMED} AND NOT isDirectory)`);
+    return { files: files as number, changed: await this.changed(), notChecked: [] };
   }
 
   async *entries(): AsyncIterable<Listed> {

@@ -3,20 +3,34 @@
 import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
-import type { SourceListing } from "../../base/import_source.ts";
+import type { NotChecked, SourceListing } from "../../base/import_source.ts";
 import { isCount, isText, parseJson } from "../../base/json.ts";
 import type { Amount } from "../../base/monitor.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { type Archive, ensureRecordFile, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeOne, describeOne, ensure } from "./inodes.ts";
-import { IMPORT_TOTALS } from "./origin.ts";
+import { IMPORT_TOTALS, MADE_TOTALS } from "./origin.ts";
 
 /** What a source is known by (import/identity.ts). Paths are from its root. */
 export interface Holdings {
   readonly sample: readonly (readonly [path: string, traits: string])[];
   /** Some of its files that could not be imported. */
   readonly leftOut: readonly string[];
+  /** Of tar and zip files: a hash of their identities. Without it, `sample` lacks the members' traits. */
+  readonly files?: string | undefined;
+}
+
+/** Both sides of a run that has ended. A file is any entry that is no directory and not excluded. */
+export interface Account {
+  /** How many files the source has, and how many of them the run has made or found in the volume. */
+  readonly inSource: number;
+  readonly inVolume: number;
+  /** Of the latter, those that others have made, and whose contents could not be compared yet. */
+  readonly uncompared: number;
+  /** What `Imports.made` gives until a file is removed. It is 0 if all had their copies already. */
+  readonly made: number;
+  readonly notChecked: readonly NotChecked[];
 }
 
 export interface ImportRecord extends Pick<SourceListing, "name" | "scope" | "address"> {
@@ -31,6 +45,8 @@ export interface ImportRecord extends Pick<SourceListing, "name" | "scope" | "ad
   readonly problems: number;
   /** Absent before its first file was listed, and in the records of older versions. */
   readonly holds?: Holdings | undefined;
+  /** Absent during a run, and in the records of older versions. */
+  readonly account?: Account | undefined;
 }
 
 const FOLDER = "imports", RECORD = `${PREFIX}import`;
@@ -96,8 +112,17 @@ export class Imports {
   }
 
   /** The files of the import that have no copy yet. Its cost does not grow with them. */
-  async uncopied(nr: number): Promise<Amount> {
-    for await (const totals of this.archive.volume.totals(IMPORT_TOTALS, BigInt(nr), BigInt(nr))) {
+  uncopied(nr: number): Promise<Amount> {
+    return this.#total(IMPORT_TOTALS, nr);
+  }
+
+  /** How many files with data the import has made, and the volume still has. */
+  async made(nr: number): Promise<number> {
+    return (await this.#total(MADE_TOTALS, nr)).files;
+  }
+
+  async #total(first: bigint, nr: number): Promise<Amount> {
+    for await (const totals of this.archive.volume.totals(first, BigInt(nr), BigInt(nr))) {
       for (const { count, total } of totals) return { files: Number(count), bytes: Number(total) };
     }
     return { files: 0, bytes: 0 };

@@ -34,9 +34,16 @@ const TAG = `scoutfs.hide.srch.totl.archive.${IMPORT_TOTALS}.`;
 /** Finds the files that need an import's source, and sums them up. */
 export const importTag = (nr: number): string => `${TAG}${nr}.0`;
 
+/** The first number of the totals that count the files which each import has made. */
+export const MADE_TOTALS = 1095910221n;
+
+/** It stays after the copy. Without it, a file that is removed would look like one that was copied. */
+export const madeTag = (nr: number): string => `scoutfs.hide.totl.archive.${MADE_TOTALS}.${nr}.0`;
+
 export const originAttributes = (origin: Origin): (readonly [string, string])[] => [
   [ORIGIN, JSON.stringify(origin)],
   [importTag(origin.import), `${origin.size}`],
+  [madeTag(origin.import), `${origin.size}`],
   IMPORTED.entry(origin.import),
 ];
 

@@ -43,6 +43,8 @@ export interface Baseline extends Aspects {
   readonly isMountPoint?: true | undefined;
   /** No import has made it, so its contents count as changed in the volume. */
   readonly isAdopted?: true | undefined;
+  /** Of such an inode: its copy has had the checksums of the source's file. */
+  readonly isCompared?: true | undefined;
 }
 
 /** On which side an aspect has changed. */
@@ -118,8 +120,11 @@ export const withName = (baseline: Baseline, path: string): Baseline => (
 );
 
 /** For an inode that stays: `source` with what only the volume knows. */
-export const renewed = ({ names, version, isAdopted }: Baseline, source: Baseline): Baseline => (
-  { ...source, names, version, isAdopted }
+export const renewed = (
+  { names, version, isAdopted, isCompared }: Baseline,
+  source: Baseline,
+): Baseline => (
+  { ...source, names, version, isAdopted, isCompared }
 );
 
 /** Whether an import has made the inode for this path of its source, and nobody has written it. */

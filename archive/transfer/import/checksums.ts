@@ -7,12 +7,13 @@ import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { survivable } from "../../base/errors.ts";
 import type { SourceListing, SourceLocation, SourceReader } from "../../base/import_source.ts";
-import { linesOf, type List, spellingOf } from "../../base/lists.ts";
+import { linesOf, type List, otherSpellingsOf, spellingOf } from "../../base/lists.ts";
 import { escaped, type Tables, unescaped } from "../../base/tables.ts";
 import { checkListed } from "../read/origins.ts";
 import { isWithin, join, nameOf, parentOf } from "../history/paths.ts";
 import type { Checksums } from "../../stored/state/origin.ts";
 import { algorithmsOf, BAG_ALGORITHMS, type ListedSum, sumsIn } from "./checksum_lines.ts";
+import type { IsExcluded } from "./exclusions.ts";
 
 const MANIFEST = /^(tag)?manifest-\w+\.txt$/;
 const READ_BYTES = 1 << 20;
@@ -47,7 +48,8 @@ export class ChecksumTable {
 
   constructor(private readonly tables: Tables, private readonly listing: SourceListing) {
     tables.define(`CREATE TABLE checksums(
-      id INTEGER PRIMARY KEY, path TEXT, algorithm, digits, isTaken DEFAULT 0, UNIQUE(path, algorithm))`);
+      id INTEGER PRIMARY KEY, path TEXT, algorithm, digits, isTaken DEFAULT 0, UNIQUE(path, algorithm));
+      CREATE TABLE spellings(other TEXT PRIMARY KEY, path) WITHOUT ROWID`);
   }
 
   get isEmpty(): boolean {
@@ -56,15 +58,18 @@ export class ChecksumTable {
 
   /** A list that the user has named. Its paths begin at the source's root, or where it lies in that. */
   add(list: List, reader: SourceReader): Promise<void> {
-    const own = this.#withinSource(list.name);
-    return this.#add(list, reader, own === null ? "" : parentOf(own), own);
+    const own = this.#withinSource(list.name), { tops } = this.listing;
+    // No list lies in a tar or zip file, so a manifest is that of its only bag.
+    const top = MANIFEST.test(nameOf(list.name)) && tops.length === 2 ? tops[1] : "";
+    return this.#add(list, reader, own === null ? top : parentOf(own), own);
   }
 
   /** Adds the manifests of the source, if that is a bag. Returns their names. */
-  async addBags(reader: SourceReader): Promise<string[]> {
-    const { listing } = this, found: string[] = [];
+  async addBags(source: SourceReader, isExcluded: IsExcluded): Promise<string[]> {
+    const { listing } = this, found: string[] = [], reader = listing.bagReader ?? source;
     const names = BAG_ALGORITHMS.flatMap((a) => [`manifest-${a}`, `tagmanifest-${a}`]);
     for (const top of listing.tops) {
+      if (isExcluded(join(top, "bagit.txt"))) continue;
       const declaration = await listing.find(join(top, "bagit.txt"));
       if (declaration === null) continue;
       const encoding = await encodingOfBag(
@@ -72,7 +77,7 @@ export class ChecksumTable {
       );
       this.#payloads.add(join(top, "data"));
       for (const path of names.map((name) => join(top, `${name}.txt`))) {
-        const location = await listing.find(path);
+        const location = isExcluded(path) ? null : await listing.find(path);
         if (location === null) continue;
         await this.#add(
           listIn(reader, `${listing.name}/${path}`, location),
@@ -112,12 +117,23 @@ export class ChecksumTable {
     };
     const exists = async (path: string) => await this.#find(resolved(path)) !== null;
     const path = resolved(await spellingOf(written, where, exists));
-    return isManifest ? await this.#decoded(path) : path;
+    const meant = isManifest ? await this.#decoded(path) : path;
+    // Which spelling a pipe has shows only when its member comes by.
+    for (
+      const other of this.listing.isPipe ? [path, ...otherSpellingsOf(written).map(resolved)] : []
+    ) {
+      if (other !== meant) {
+        this.tables.run("REPLACE INTO spellings VALUES(?, ?)", escaped(other), escaped(meant));
+      }
+    }
+    return meant;
   }
 
   /** Lines of `b2sum` look like those of `sha512sum`, and the wrong one would make all files unreadable. */
   async #probe(name: string, sums: readonly ListedSum[], reader: SourceReader): Promise<string> {
     const candidates = algorithmsOf(sums[0].digits), files = [];
+    // The members of a stream cannot be read ahead, so each is tried with all.
+    if (this.listing.kind === "stream") return `${candidates.join("|")} of ${name}`;
     for (const { path, digits } of sums) {
       const location = await this.#find(path);
       if (location && location.size <= MOST_PROBED_BYTES) files.push({ location, digits });
@@ -181,6 +197,9 @@ export class ChecksumTable {
     if (this.#isEmpty) return undefined;
     const sql = "UPDATE checksums SET isTaken = 1 WHERE path = ? RETURNING algorithm, digits";
     const rows = this.tables.all<Row>(sql, escaped(path));
+    const listedAs = "SELECT path FROM spellings WHERE other = ?";
+    const other = rows.length === 0 && this.tables.one<Row>(listedAs, escaped(path));
+    if (other) rows.push(...this.tables.all<Row>(sql, other.path));
     const pairs = rows.map(({ algorithm, digits }) => [algorithm, digits]).sort();
     return rows.length === 0 ? undefined : Object.fromEntries(pairs);
   }

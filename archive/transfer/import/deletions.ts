@@ -77,6 +77,7 @@ export class Deletions {
   /** Removes it with all below it, as far as that may go. Returns whether it is gone. */
   async remove(path: string, link: Link, info: InodeInfo): Promise<boolean> {
     const { making } = this, base = baselineAt(info, making.nr, making.inSource(path));
+    if (this.listed.isExcluded(path, isDirectory(info))) return false;
     if (base?.isMountPoint) return making.problem(path, `${UNMOUNTED}, so it stays`), false;
     if (base === null || isDirectory(info) && !await this.#enter(path, info)) return false;
     if (base.isAdopted) return making.note(path, ADOPTED), false;

@@ -11,7 +11,7 @@ import { S_IFMT } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo, WholeInode } from "../../../fs/live/volume.ts";
 import { survivable } from "../../base/errors.ts";
-import type { SourceAddress } from "../../base/import_source.ts";
+import type { SourceListing } from "../../base/import_source.ts";
 import type { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { newFile } from "../build/new_inodes.ts";
@@ -20,6 +20,7 @@ import { Imports } from "../../stored/state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../../stored/state/inodes.ts";
 import {
   IMPORTED_VERSION,
+  importTag,
   type Origin,
   originAttributes,
   originOf,
@@ -44,6 +45,11 @@ import { CONFLICT, type Making, type WantedFile } from "./making.ts";
 import { hasContentsOf } from "./rewrites.ts";
 import type { Survey } from "./survey.ts";
 import { unpack } from "./unpacking.ts";
+
+const OTHER_CONTENTS = "exists with other contents, and was left as it is";
+const NO_COPY_YET =
+  "what an earlier import has unpacked there has no copy yet, and was left as it is: " +
+  "repeat the import when it is copied";
 
 /** The inode that the first of several names has. */
 interface First {
@@ -81,7 +87,7 @@ export class Files {
   constructor(
     private readonly making: Making,
     private readonly tables: Tables,
-    private readonly source: SourceAddress,
+    private readonly source: Pick<SourceListing, "address" | "isPipe">,
     private readonly survey: Survey,
     private readonly deletions: Deletions | null,
     private readonly onChange: (path: string) => void,
@@ -123,13 +129,14 @@ export class Files {
       if (typeof ino !== "number") continue;
       this.onChange(file.path);
       making.countImported(file.path, file.record.size);
+      if (file.origin !== null) making.account.made++;
       this.#remember(file, { ino, origin: file.origin });
     }
   }
 
   async #addName(file: WantedFile, first: First): Promise<void> {
     const { making } = this, { volume } = making.archive, [found] = await making.find([file.link]);
-    const named = { ...file, origin: first.origin, inode: undefined, data: undefined };
+    const named = { ...file, origin: first.origin, inode: undefined };
     if (found !== null && !(found instanceof FsError) && found.ino === first.ino) {
       making.counts.present++;
       return await this.#noteName(file, found);
@@ -164,7 +171,9 @@ export class Files {
     if (isDirectory(found) && await this.deletions?.remove(file.path, file.link, found)) {
       return file;
     }
-    if (base === null || isDirectory(found)) return await this.#judgeUnknown(file, found);
+    if (base === null || isDirectory(found)) {
+      return await this.#judgeUnknown(file, found, isFurther);
+    }
     const changes = changesOf(
       base,
       found,
@@ -180,14 +189,40 @@ export class Files {
     }
     const record = merged(file.record, found, changes);
     if (isStale || isMislinked) {
-      const successor = await this.#replace(found, { ...file, record });
+      // Its stream is reported, and what the volume has may be sound.
+      if (file.isDoubtful) return null;
+      if (this.#isOnlyCopy(found, file, base)) return making.problem(file.path, NO_COPY_YET), null;
+      const successor = await this.#replace(found, { ...file, record }, isFurther);
       if (successor === null) making.problem(file.path, CONFLICT);
       return successor;
     }
-    const baseline = renewed(base, file.baseline);
+    const isOpen = base.isAdopted && !base.isCompared && base.version === `${found.dataVersion}`;
+    const isSame = isOpen ? await this.#compare(file, found) : base.isCompared;
+    if (isSame === false) return making.problem(file.path, OTHER_CONTENTS), null;
+    const baseline = { ...renewed(base, file.baseline), isCompared: isSame };
     await making.update(file.path, found, hasSide(changes, "source") ? record : null, baseline);
     this.#keep(file, found, true);
     return null;
+  }
+
+  /** Whether an earlier file at the source's path had other contents, which only the volume has now. */
+  #isOnlyCopy(found: InodeInfo, file: WantedFile, base: Baseline): boolean {
+    if (!file.data || this.source.isPipe || file.isSuperseded) return false;
+    return base.contents !== file.baseline.contents &&
+      found.xattrs.has(importTag(this.making.nr)) &&
+      originOf(found) === null && !this.#wasMet(found);
+  }
+
+  /**
+   * Whether a file with the source's size and mtime has its contents too. Undefined while it has no copy,
+   * and so no checksums: the source must then stay until a later run has compared it.
+   */
+  async #compare({ path, origin, data }: WantedFile, found: InodeInfo) {
+    if (origin === null) return true;
+    if (trustedStamp(found) !== null) return await this.#hasContents(found, origin, data);
+    this.making.account.uncompared++;
+    this.survey.noteRemark(this.making.inSource(path));
+    return undefined;
   }
 
   /** Undefined if there is no doubt, or the volume no longer has what could be compared. */
@@ -198,14 +233,22 @@ export class Files {
     return !await this.#hasContents(found, origin);
   }
 
-  async #hasContents(found: InodeInfo, origin: Origin): Promise<boolean> {
+  async #hasContents(
+    found: InodeInfo,
+    origin: Origin,
+    data?: WantedFile["data"],
+  ): Promise<boolean> {
     const { archive } = this.making;
-    await using reader = archive.openSource(this.source);
-    return await hasContentsOf(archive, found, reader, origin);
+    await using reader = archive.openSource(this.source.address);
+    return await hasContentsOf(archive, found, () => data?.open() ?? reader.open(origin));
   }
 
   /** Of what this import has not made, or an older version of it has. */
-  async #judgeUnknown(file: WantedFile, found: InodeInfo): Promise<WantedFile | null> {
+  async #judgeUnknown(
+    file: WantedFile,
+    found: InodeInfo,
+    isFurther: boolean,
+  ): Promise<WantedFile | null> {
     const { making } = this, { path, record, origin } = file;
     const difference = contentsDiffer(found, record), own = originOf(found);
     const isOfOtherImport = own !== null && own.import !== origin?.import;
@@ -215,7 +258,7 @@ export class Files {
     // The second case is a source that has moved, or a later snapshot of one that is gone.
     const isReplaced = this.#isOutdated(own, origin) ||
       obstacle !== null && origin !== null && haveSameContents(own!, origin);
-    const successor = isReplaced ? await this.#replace(found, file) : null;
+    const successor = isReplaced ? await this.#replace(found, file, isFurther) : null;
     if (successor !== null) return successor;
     if (difference !== null) {
       return making.problem(path, `exists with ${difference}, and was left as it is`), null;
@@ -228,16 +271,14 @@ export class Files {
     const fields = differenceOf(found, record) ??
       (hasAccessOf(found, record) ? null : "another ACL");
     const version = `${found.dataVersion}`;
+    // A file that waits for this very source will get its contents from there.
+    const isSame = own !== null && !isOfOtherImport || await this.#compare(file, found);
+    if (isSame === false) return making.problem(path, OTHER_CONTENTS), null;
     if (fields !== null) making.note(path, `exists with ${fields}, and was left as it is`);
     else if (!isOfOtherImport) {
-      const mayTake = own === null && isAsImported(found, making.inSource(path));
-      // A stream cannot be read a second time, and a file without a copy has no checksum.
-      const isProven = mayTake && (origin === null || !file.data && trustedStamp(found) !== null);
-      if (isProven && origin !== null && !await this.#hasContents(found, origin)) {
-        return making.problem(path, "exists with other contents, and was left as it is"), null;
-      }
-      const isAdopted = own === null && !isProven || undefined;
-      await making.setBaseline(found, { ...file.baseline, version, isAdopted });
+      const isOwn = own !== null || isSame && isAsImported(found, making.inSource(path));
+      const adoption = isOwn ? {} : { isAdopted: true as const, isCompared: isSame };
+      await making.setBaseline(found, { ...file.baseline, version, ...adoption });
     }
     making.counts.present++;
     // Or a user could get a file of their own linked into the directories of others.
@@ -255,10 +296,16 @@ export class Files {
   }
 
   /** Returns what is to be made in its place, or null if it has changed meanwhile. */
-  async #replace(found: InodeInfo, file: WantedFile): Promise<WantedFile | null> {
+  async #replace(
+    found: InodeInfo,
+    file: WantedFile,
+    isFurther: boolean,
+  ): Promise<WantedFile | null> {
     const { making } = this;
     // A stream may break off.
-    if (file.data && file.origin && making.workshop) return { ...file, replaces: found };
+    if (!isFurther && file.data && file.origin && making.workshop) {
+      return { ...file, replaces: found };
+    }
     if (!await making.removeIfStill(file.link, found)) return null;
     making.counts.replaced++;
     return file;
@@ -298,9 +345,12 @@ export class Files {
   }
 
   /** Whether the inode already stands for another one of the source, which has broken a hard link. */
-  #isTaken({ ino, links }: InodeInfo): boolean {
-    return links.length > 1 &&
-      this.tables.one("SELECT 1 FROM firsts WHERE ino = ?", ino) !== undefined;
+  #isTaken(info: InodeInfo): boolean {
+    return info.links.length > 1 && this.#wasMet(info);
+  }
+
+  #wasMet({ ino }: InodeInfo): boolean {
+    return this.tables.one("SELECT 1 FROM firsts WHERE ino = ?", ino) !== undefined;
   }
 
   #first(inode: string): First | null {

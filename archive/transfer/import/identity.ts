@@ -2,7 +2,7 @@
  * Which import a run repeats. A path does not tell: an empty mount point or another disk there is another
  * source, and what a run finds in it says nothing of the first.
  *
- * Invariant: a run takes over a record only if it reads the very same directory or bucket, or one that
+ * Invariant: a run takes over a record only if it reads the very same directory, bucket or file, or one that
  * holds most of the record's sample and all that it has left out.
  */
 
@@ -14,6 +14,7 @@ import {
   type ImportRecord,
   type Imports,
 } from "../../stored/state/imports.ts";
+import { hashOf } from "./baseline.ts";
 
 /** A record is one attribute, so its paths are few and short. */
 const MOST_SAMPLED = 16, MOST_LEFT_OUT = 8, MOST_PATH_CHARS = 300;
@@ -34,7 +35,7 @@ export class Sampler {
   /** The sample stays evenly spread over all that was offered. */
   offer(path: string, location: SourceLocation): void {
     if (path.length > MOST_PATH_CHARS || this.#offered++ % this.#stride !== 0) return;
-    if (this.#sample.push([path, this.listing.traitsOf(location)]) < MOST_SAMPLED) return;
+    if (this.#sample.push([path, this.listing.traitsOf(location, path)]) < MOST_SAMPLED) return;
     this.#sample = this.#sample.filter((_, i) => i % 2 === 0);
     this.#stride *= 2;
   }
@@ -49,7 +50,8 @@ export class Sampler {
   async holdings(unseen: Holdings["sample"] = []): Promise<Holdings> {
     const leftOut: string[] = [];
     for (const path of this.#problems) if (await find(this.listing, path)) leftOut.push(path);
-    return { sample: [...unseen, ...this.#sample].slice(0, MOST_SAMPLED), leftOut };
+    const { identity } = this.listing, files = identity && hashOf(identity);
+    return { sample: [...unseen, ...this.#sample].slice(0, MOST_SAMPLED), leftOut, files };
   }
 }
 
@@ -57,20 +59,38 @@ export class Sampler {
 const find = (listing: SourceListing, path: string): Promise<SourceLocation | null> =>
   listing.find(path).catch((e) => survivable(e) && null);
 
-async function isSameSource({ address, holds }: ImportRecord, listing: SourceListing) {
-  const now = listing.address;
-  if (listing.kind === "stream" || !("directory" in address && "directory" in now)) return true;
-  // The roots of all filesystems of one kind have the same inode number.
-  const isBornAlike = address.born !== undefined && address.born === now.born;
-  if (hasSameInode(address, now) && isBornAlike) return true;
-  if (!holds?.sample.length) return hasSameInode(address, now) && address.born === undefined;
-  for (const path of holds.leftOut) if (await find(listing, path) === null) return false;
+/** The part of the sample that the listing has too. It is 0 if that lacks what was left out. */
+async function likenessOf({ sample, leftOut, files }: Holdings, listing: SourceListing) {
+  for (const path of leftOut) if (await find(listing, path) === null) return 0;
+  const hasOnlyNames = listing.kind !== "tree" && files === undefined;
   let alike = 0;
-  for (const [path, traits] of holds.sample) {
+  for (const [path, traits] of sample) {
     const location = await find(listing, path);
-    if (location !== null && listing.traitsOf(location) === traits) alike++;
+    if (location !== null && (hasOnlyNames || listing.traitsOf(location, path) === traits)) alike++;
   }
-  return 2 * alike > holds.sample.length;
+  return alike / sample.length;
+}
+
+async function isSameSource(
+  { address, holds, ended, problems }: ImportRecord,
+  listing: SourceListing,
+) {
+  const now = listing.address;
+  if (listing.isPipe || !("directory" in address && "directory" in now)) return true;
+  // The roots of all filesystems of one kind have the same inode number.
+  const isSamePlace = hasSameInode(address, now) && (address.born ?? now.born) === now.born;
+  if (!holds?.sample.length) return isSamePlace;
+  if (listing.identity === undefined) {
+    return isSamePlace && address.born !== undefined || await likenessOf(holds, listing) > 0.5;
+  }
+  if (isSamePlace && holds.files === hashOf(listing.identity)) return true;
+  if (holds.files === undefined && listing.kind === "tar" && !isSamePlace) {
+    // Older versions have sampled the size and the mtime of the tar file itself.
+    return holds.sample.every(([, traits]) => listing.identity!.includes(` ${traits} `));
+  }
+  // A newer edition of a file may differ a little. It must not wipe out what is still owed for the older.
+  const likeness = await likenessOf(holds, listing);
+  return isSamePlace && ended !== null && problems === 0 ? likeness > 0.5 : likeness === 1;
 }
 
 /** `earlier`: the record of the run that this one repeats. `hasOthers`: other sources had its path. */

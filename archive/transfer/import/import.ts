@@ -13,11 +13,11 @@ import { setImmediate } from "node:timers/promises";
 import { EBUSY, EINVAL, ENOENT } from "../../../format/errno.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { survivable } from "../../base/errors.ts";
 import {
   closed,
   type DirectoryEnd,
   type Listed,
+  type NotChecked,
   type Selection,
   type SourceEntry,
   type SourceListing,
@@ -25,20 +25,19 @@ import {
 import type { List } from "../../base/lists.ts";
 import { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
-import { globMatcher } from "../../base/policy/globs.ts";
-import { ListedChecksums } from "../read/origins.ts";
-import { isUsersPath, isWithin, join, parentOf } from "../history/paths.ts";
+import { isUsersPath, isWithin, join } from "../history/paths.ts";
 import { Workshop } from "../build/workshop.ts";
 import type { Archive } from "../../stored/state/home.ts";
-import { Imports } from "../../stored/state/imports.ts";
+import { type Account, Imports } from "../../stored/state/imports.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";
 import type { Origin } from "../../stored/state/origin.ts";
 import { baselineOf, isImportable } from "./baseline.ts";
-import { ChecksumTable } from "./checksums.ts";
 import { Deletions } from "./deletions.ts";
 import { Directories, type GivenDirectory } from "./directories.ts";
+import { exclusionsOf, type IsExcluded } from "./exclusions.ts";
 import { Files } from "./files.ts";
 import { identify, Sampler } from "./identity.ts";
+import { ListChecks } from "./list_checks.ts";
 import { ListedPaths } from "./listed_paths.ts";
 import { type ImportCounts, type ImportEvent, Making, type WantedFile } from "./making.ts";
 import { Survey } from "./survey.ts";
@@ -50,7 +49,7 @@ export interface ImportRequest {
   readonly lists: readonly List[];
   /** Files that still need their source lose the checksums of earlier lists. */
   readonly dropsChecksums?: boolean | undefined;
-  /** Patterns of paths from the source's root, as in a rule. */
+  /** Patterns of paths from the source's root, as in .gitignore. */
   readonly excludes?: readonly string[] | undefined;
   /** Removes what the source no longer has. */
   readonly deletes?: boolean | undefined;
@@ -99,13 +98,15 @@ async function* batchesOf(entries: AsyncIterable<Listed>): AsyncIterable<Listed[
 }
 
 class Importer {
-  readonly checksums: ChecksumTable;
+  readonly lists: ListChecks;
   readonly survey: Survey;
   readonly #listed: ListedPaths;
   readonly #directories: Directories;
   readonly #files: Files;
   readonly #deletions: Deletions | null;
-  readonly #isExcluded: (path: string) => boolean;
+  readonly #isExcluded: IsExcluded;
+  /** Of the entries that are no directories. */
+  readonly #counted = { listed: 0, excluded: 0, inVolume: 0 };
   /** Something could not be listed, of which not even the path is known. */
   #hasGap = false;
   readonly #droppedXattrs = new Set<string>();
@@ -115,14 +116,13 @@ class Importer {
     tables: Tables,
     private readonly request: ImportRequest,
     private readonly sampler: Sampler,
+    isExcluded: IsExcluded,
   ) {
-    this.checksums = new ChecksumTable(tables, request.listing);
-    const patterns = request.excludes?.map((one) => globMatcher(one, "")) ?? [];
-    const isExcluded = this.#isExcluded = (path) =>
-      path !== "" && patterns.some((matches) => matches(path));
+    this.#isExcluded = isExcluded;
+    this.lists = new ListChecks(making, tables, request, isExcluded);
     const listed = this.#listed = new ListedPaths(
       tables,
-      (path) => isExcluded(making.inSource(path)) || !isUsersPath(path),
+      (path, isDirectory) => isExcluded(making.inSource(path), isDirectory) || !isUsersPath(path),
     );
     this.survey = new Survey(making, tables, request);
     this.#deletions = request.deletes ? new Deletions(making, listed, this.survey) : null;
@@ -135,15 +135,15 @@ class Importer {
     this.#files = new Files(
       making,
       tables,
-      request.listing.address,
+      request.listing,
       this.survey,
       this.#deletions,
       (path) => this.#directories.touch(path),
     );
   }
 
-  #isLeftOut(path: string): boolean {
-    if (this.#isExcluded(path)) return true;
+  #isLeftOut(path: string, isDirectory?: boolean): boolean {
+    if (this.#isExcluded(path, isDirectory)) return true;
     if (!this.survey.isSkipped(path)) return false;
     this.#listed.note(join(this.request.to, path), false);
     return true;
@@ -153,10 +153,10 @@ class Importer {
   async run(isRepeat: boolean, onSample: () => Promise<void>): Promise<void> {
     const { making, request: { listing, to } } = this, { monitor, signal } = making.archive;
     // Lists speak of single files.
-    const maySkip = isRepeat && this.checksums.isEmpty && !making.dropsChecksums;
+    const maySkip = isRepeat && this.lists.isEmpty && !making.dropsChecksums;
     await this.survey.run(maySkip, this.#isExcluded);
     const selection: Selection = {
-      isLeftOut: (path) => this.#isLeftOut(path),
+      isLeftOut: (path, isDirectory) => this.#isLeftOut(path, isDirectory),
       namesIn: (dir) => this.survey.dueIn(dir),
     };
     using phase = monitor.begin("importing", "path");
@@ -179,11 +179,36 @@ class Importer {
     if (this.#hasGap && this.#deletions) {
       making.note(null, "nothing is deleted, since not all of the source could be listed");
     } else await this.#deletions?.run(to);
-    for (const path of this.checksums.untaken()) {
-      if (this.#isExcluded(path)) continue;
-      making.problem(join(to, path), "it has a listed checksum, but the source has no such file");
-    }
+    await this.lists.end();
     if (making.workshop !== null) await this.survey.storeFingerprints(this.#listed);
+  }
+
+  /** Call it after `run`. It looks at the source again, and reports what does not add up. */
+  async account(): Promise<Omit<Account, "made">> {
+    const { making, request: { listing, excludes = [] }, survey: { skippedFiles } } = this;
+    const counted = this.#counted, ending = await listing.end?.();
+    for (const name of ending?.changed ?? []) {
+      making.problem(null, `${name}: it has changed during the import: repeat that`);
+    }
+    const inSource = (ending?.files ?? counted.listed) - counted.excluded + skippedFiles;
+    const inVolume = counted.inVolume + skippedFiles;
+    if (inSource !== inVolume && making.counts.problems === 0) {
+      making.problem(
+        null,
+        `${listing.name}: it has ${inSource} files, but ${inVolume} were imported`,
+      );
+    }
+    const notChecked = new Set<NotChecked>(ending?.notChecked);
+    if (excludes.length > 0) notChecked.add("excluded");
+    if (listing.isPipe) notChecked.add("pipe");
+    if (this.lists.hasUncheckedBag) notChecked.add("bag");
+    if (this.#droppedXattrs.size > 0) notChecked.add("attributes");
+    return {
+      inSource,
+      inVolume,
+      uncompared: making.account.uncompared,
+      notChecked: [...notChecked],
+    };
   }
 
   /** Returns whether these are the sample's first files. */
@@ -200,6 +225,7 @@ class Importer {
     const directories = new Map<string, GivenDirectory>(), files: Omit<WantedFile, "link">[] = [];
     for (const one of batch) {
       if ("problem" in one) {
+        if (this.#isExcluded(one.path ?? one.name ?? "")) continue;
         making.problem(null, `${one.where}: ${one.problem}`);
         if (one.path === undefined) this.#hasGap = true;
         else {
@@ -207,12 +233,14 @@ class Importer {
           this.survey.noteRemark(one.path);
         }
       } else if ("endOf" in one) ends.push(one);
-      else if (!this.#isExcluded(one.path) && this.#mayBeMade(one)) {
-        const path = join(to, one.path), record = this.#recordOf(one), { inode, data } = one;
+      else if (this.#isWanted(one) && this.#mayBeMade(one)) {
+        const path = join(to, one.path), record = this.#recordOf(one);
+        const { inode, data, isSuperseded, isDoubtful } = one,
+          member = { inode, data, isSuperseded, isDoubtful };
         const baseline = baselineOf(making.nr, one, record);
         this.#listed.note(path, isDirectory(one));
         if (isDirectory(one)) directories.set(path, { record, baseline });
-        else files.push({ path, record, baseline, origin: this.#originOf(one), inode, data });
+        else files.push({ path, record, baseline, origin: this.#originOf(one), ...member });
       }
     }
     await this.#directories.ensure(directories, files.map(({ path }) => path));
@@ -223,14 +251,27 @@ class Importer {
     });
     // A member of a stream can replace the one before it.
     const isStream = this.request.listing.kind === "stream";
+    const { counts } = making, settled = () => counts.imported + counts.updated + counts.present;
+    const before = settled();
     for (const part of isStream ? placed.map((file) => [file]) : [placed]) {
       await this.#files.add(part);
     }
+    this.#counted.inVolume += settled() - before;
     for (const { endOf, digest } of ends) {
       const path = join(to, endOf), ino = this.#directories.inoOf(path);
       if (ino !== null && digest !== null) this.survey.noteDigest(endOf, ino, digest);
       await this.#directories.finish(path);
     }
+  }
+
+  /** It also counts the entry. */
+  #isWanted(entry: SourceEntry): boolean {
+    const isExcluded = this.#isExcluded(entry.path, isDirectory(entry));
+    if (!isDirectory(entry)) {
+      this.#counted.listed++;
+      if (isExcluded) this.#counted.excluded++;
+    }
+    return !isExcluded;
   }
 
   #mayBeMade(entry: SourceEntry): boolean {
@@ -258,29 +299,9 @@ class Importer {
   }
 
   /** Null if there is nothing to read. */
-  #originOf({ path, location }: SourceEntry): Origin | null {
-    const { making } = this, checksums = this.checksums.take(path);
-    const complain = (message: string) => making.problem(join(this.request.to, path), message);
-    if (this.checksums.declaresUncheckedBag(path)) {
-      const advice = "import it by itself, or give its manifest with --checksums";
-      making.note(join(this.request.to, parentOf(path)), `this bag is not checked: ${advice}`);
-    }
-    if (location === null) {
-      if (checksums !== undefined) making.counts.unchecked++;
-      return null;
-    }
-    if (checksums === undefined && !this.checksums.isEmpty) {
-      if (this.checksums.isPayload(path)) complain("no manifest of its bag lists it");
-      making.counts.unchecked++;
-    }
-    const origin = { import: making.nr, ...location, checksums };
-    if (location.size > 0) return origin;
-    try {
-      new ListedChecksums(origin).finish();
-    } catch (e) {
-      complain(survivable(e).message);
-    }
-    return null;
+  #originOf(entry: SourceEntry): Origin | null {
+    const { location } = entry, checksums = this.lists.take(entry);
+    return location?.size ? { import: this.making.nr, ...location, checksums } : null;
   }
 }
 
@@ -319,18 +340,19 @@ export async function importTree(
     const what = `${name} does not hold what was imported from there before`;
     making.note(null, `${what}, and counts as another source: is the right one mounted?`);
   }
-  const importer: Importer = new Importer(making, tables, request, sampler);
-  await using reader = archive.openSource(address);
-  for (const list of request.lists) await importer.checksums.add(list, reader);
-  const manifests = await importer.checksums.addBags(reader);
-  if (manifests.length > 0) making.note(null, `files are checked by ${manifests.join(", ")}`);
+  const isExcluded = await exclusionsOf(request.excludes);
+  const importer: Importer = new Importer(making, tables, request, sampler, isExcluded);
+  await importer.lists.begin();
   const record = { nr, name, scope, address, to, ended: null, problems: 0, holds: earlier?.holds };
   if (!dryRun) await imports.put(record);
   await making.workshop?.sweep();
+  if (!dryRun) await archive.volume.sync();
+  const madeBefore = await imports.made(nr);
   // An interrupted run must be known again too.
   await importer.run(earlier !== null, async () => {
     if (!dryRun && !record.holds) await imports.put({ ...record, holds: await sampler.holdings() });
   });
+  const counted = await importer.account();
   if (dryRun) return making.counts;
   // A restore point that begins after `ended` must find all files committed.
   await archive.volume.sync();
@@ -341,7 +363,12 @@ export async function importTree(
   // A run without news needs no further restore point.
   const ended = (isQuiet && earlier?.to === to ? earlier.ended : null) ?? archive.clock.now();
   const checked = isQuiet || listing.kind !== "tree" ? began : undefined;
-  await imports.put({ ...record, ended, checked, problems, holds });
+  // In this order, a file that is removed meanwhile is not taken for a copied one.
+  const uncopied = await imports.uncopied(nr), left = await imports.made(nr);
+  const made = Math.max(left, madeBefore + making.account.made),
+    areAllCopied = uncopied.files === 0 && left === made;
+  const account = { ...counted, made: areAllCopied ? 0 : made };
+  await imports.put({ ...record, ended, checked, problems, holds, account });
   return making.counts;
 }
 

@@ -2,6 +2,7 @@
 
 import { escaped, type Tables } from "../../base/tables.ts";
 import { nameOf, parentOf } from "../history/paths.ts";
+import type { IsExcluded } from "./exclusions.ts";
 
 export const keyOf = (path: string) => [escaped(parentOf(path)), escaped(nameOf(path))];
 
@@ -9,7 +10,7 @@ export class ListedPaths {
   #lastParent = "";
 
   /** `isExcluded`: the paths of the volume that are none of the import's business. */
-  constructor(private readonly tables: Tables, readonly isExcluded: (path: string) => boolean) {
+  constructor(private readonly tables: Tables, readonly isExcluded: IsExcluded) {
     tables.define(
       "CREATE TABLE listed(dir, name, isEntered, PRIMARY KEY(dir, name)) WITHOUT ROWID",
     );

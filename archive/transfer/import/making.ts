@@ -14,7 +14,7 @@ import { namesOf } from "../history/paths.ts";
 import { isRefusal, needsSteps, type Workshop } from "../build/workshop.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeOne, describeOne } from "../../stored/state/inodes.ts";
-import { IMPORTED_VERSION, type Origin } from "../../stored/state/origin.ts";
+import { IMPORTED_VERSION, madeTag, type Origin } from "../../stored/state/origin.ts";
 import {
   type Baseline,
   baselineAttribute,
@@ -46,7 +46,8 @@ export interface ImportCounts {
   problems: number;
 }
 
-export interface WantedFile extends Pick<SourceEntry, "inode" | "data"> {
+export interface WantedFile
+  extends Pick<SourceEntry, "inode" | "data" | "isSuperseded" | "isDoubtful"> {
   /** From the volume's root. */
   readonly path: string;
   readonly link: Link;
@@ -88,6 +89,8 @@ export class Making {
   readonly dropsChecksums: boolean;
   readonly #to: string;
   #deviceBytes: number | undefined;
+  /** For the run's `Account`. `made` is by how much this run has changed that count. */
+  readonly account = { uncompared: 0, made: 0 };
   readonly counts: ImportCounts = {
     imported: 0,
     bytes: 0,
@@ -192,6 +195,7 @@ export class Making {
     const isStill = moved !== null && !(moved instanceof FsError) &&
       stateOf(moved) === stateOf(info);
     await (isStill ? volume.remove(aside) : volume.rename(aside, link));
+    if (isStill && info.xattrs.has(madeTag(this.nr))) this.account.made--;
     return isStill;
   }
 

@@ -5,7 +5,7 @@
 
 import type { InodeInfo, Range } from "../../../fs/live/volume.ts";
 import { RuntimeDigest } from "../../base/hasher.ts";
-import type { SourceLocation, SourceReader } from "../../base/import_source.ts";
+import type { SourceFile } from "../../base/import_source.ts";
 import { sha256Of } from "../../stored/pack/manifest.ts";
 import { clipped, encodeMap, endOf } from "../../stored/pack/sparse_map.ts";
 import type { Archive } from "../../stored/state/home.ts";
@@ -17,13 +17,12 @@ const READ_BYTES = 4 << 20;
 export async function hasContentsOf(
   { signal }: Archive,
   info: InodeInfo,
-  reader: SourceReader,
-  location: SourceLocation,
+  open: () => SourceFile | Promise<SourceFile>,
 ): Promise<boolean> {
   const stamp = trustedStamp(info);
   if (stamp === null) return false;
-  await using file = await reader.open(location);
-  const buffer = new Uint8Array(Math.min(READ_BYTES, location.size));
+  await using file = await open();
+  const buffer = new Uint8Array(Math.min(READ_BYTES, info.size));
   let data: Range[] | undefined;
   for (const { offset, bytes, map, sha256 } of stamp.pieces) {
     const ranges = map === undefined

@@ -1,23 +1,24 @@
 /**
  * Whether the source of each import is still needed.
  *
- * Invariant: a source can go only when the targets alone could give its tree back: all of it was
- * imported, a whole pass has found nothing new, each file has its copies, and a restore point has the
- * directories and links.
+ * Invariant: "the source can go" is a `SourceCanGo`, which only `SourceCanGo.from` makes. That the last run
+ * recorded no problem is not enough: it must have accounted for each file.
  */
 
+import type { NotChecked } from "../../base/import_source.ts";
 import type { Amount } from "../../base/monitor.ts";
 import { isWithin } from "../history/paths.ts";
 import { restorable } from "../../stored/points/restorable.ts";
 import type { Archive } from "../../stored/state/home.ts";
-import { type ImportRecord, Imports } from "../../stored/state/imports.ts";
+import { type Account, type ImportRecord, Imports } from "../../stored/state/imports.ts";
 
 export interface ImportStatus {
   readonly source: string;
   /** From the volume's root. */
   readonly path: string;
   readonly uncopied: Amount;
-  /** Why the source is still needed; null if it can go. */
+  /** Exactly one of these two is null. */
+  readonly proof: SourceCanGo | null;
   readonly neededFor: Need | null;
   /** How many things its last run could not import. */
   readonly problems: number;
@@ -33,7 +34,10 @@ export type Need =
   | "tape_save"
   | "problems"
   | "repeat"
-  | "other_import";
+  | "other_import"
+  | "uncompared"
+  | "removed"
+  | "empty";
 
 /** What the status says of the archive as a whole. */
 export interface Safety {
@@ -42,36 +46,95 @@ export interface Safety {
   readonly newestPoint: number | null;
 }
 
-function needOf(
-  { ended, checked, problems }: ImportRecord,
-  uncopied: Amount,
-  safety: Safety,
-  restorableAt: number | null,
-): Need | null {
-  if (ended === null) return "unfinished";
-  if (uncopied.files > 0) return "uncopied";
-  if (!safety.hasAllCopies) return "too_few_copies";
-  if ((safety.newestPoint ?? 0) <= ended) return "restore_point";
-  if ((restorableAt ?? 0) <= ended) return "tape_save";
-  return problems > 0 ? "problems" : checked === undefined ? "repeat" : null;
+/** What the volume has of one import now. */
+interface Evidence {
+  readonly record: ImportRecord;
+  readonly uncopied: Amount;
+  /** The files that it has made, and nobody has removed. */
+  readonly made: number;
+  /** The time of the newest restore point that needs no host. */
+  readonly restorableAt: number | null;
+}
+
+/**
+ * Version 0.3 kept no account. Its word stands where it has seen files in a directory, a plain tar file or
+ * a pipe. It could miss the members of a zip file and the contents of an object.
+ */
+function accountOf({ account, holds, address, scope }: ImportRecord): Account | null {
+  if (account !== undefined) return account;
+  const seen = holds?.sample.filter(([, traits]) => traits !== "" || scope === "-").length;
+  if (!seen || "s3" in address) return null;
+  return { inSource: seen, inVolume: seen, uncompared: 0, made: 0, notChecked: ["older_version"] };
 }
 
 const overlap = (a: string, b: string): boolean =>
   a === "/" || b === "/" || isWithin(a, b) || isWithin(b, a);
 
-export async function importStatuses(archive: Archive, safety: Safety): Promise<ImportStatus[]> {
-  const imports = new Imports(archive), all = [], { time } = await restorable(archive);
-  for (const record of await imports.all()) {
-    const uncopied = await imports.uncopied(record.nr);
-    all.push({ record, uncopied, need: needOf(record, uncopied, safety, time) });
+/** The proof that the targets alone give back what a source had. */
+export class SourceCanGo {
+  /** No other object has this type. */
+  declare private readonly isProven: true;
+
+  /** `asOf`: when the source was last looked at. */
+  private constructor(readonly asOf: number, readonly notChecked: readonly NotChecked[]) {}
+
+  /** For each import, its proof or the first thing that is missing. */
+  static from(all: readonly Evidence[], safety: Safety): (SourceCanGo | Need)[] {
+    const own = all.map((evidence) => SourceCanGo.#alone(evidence, safety));
+    // An empty mount point has nothing for which its path must be kept.
+    const needed = all.filter((_, i) => !(own[i] instanceof SourceCanGo) && own[i] !== "empty");
+    // What an import found already there may still wait for another source, which can fail.
+    const waiting = all.filter(({ uncopied }) => uncopied.files > 0);
+    return all.map(({ record: { nr, scope, to } }, i) => {
+      const isShared = needed.some(({ record }) =>
+        record.nr !== nr && overlap(scope, record.scope)
+      );
+      const waits = waiting.some(({ record }) => overlap(to, record.to));
+      const isHeld = own[i] instanceof SourceCanGo || own[i] === "empty"
+        ? isShared || waits
+        : own[i] === "uncompared" && waits;
+      return isHeld ? "other_import" : own[i];
+    });
   }
-  const needed = all.filter(({ need }) => need !== null).map(({ record }) => record.scope);
-  // What an import found already there may still wait for another source, which can fail.
-  const waiting = all.filter(({ uncopied }) => uncopied.files > 0).map(({ record }) => record.to);
-  return all.map(({ record: { name, scope, to, problems, checked = null }, uncopied, need }) => {
-    const isShared = needed.some((other) => overlap(scope, other)) ||
-      waiting.some((other) => overlap(to, other));
-    const neededFor = need ?? (isShared ? "other_import" : null);
-    return { source: name, path: to, uncopied, neededFor, problems, checked };
+
+  static #alone(
+    { record, uncopied, made, restorableAt }: Evidence,
+    safety: Safety,
+  ): SourceCanGo | Need {
+    const { ended, checked, problems } = record, account = accountOf(record);
+    if (ended === null) return "unfinished";
+    if (uncopied.files > 0) return "uncopied";
+    if (!safety.hasAllCopies) return "too_few_copies";
+    if ((safety.newestPoint ?? 0) <= ended) return "restore_point";
+    if ((restorableAt ?? 0) <= ended) return "tape_save";
+    if (problems > 0) return "problems";
+    if (checked === undefined || account === null) return "repeat";
+    if (account.inVolume !== account.inSource) return "repeat";
+    if (account.inSource === 0) return "empty";
+    if (account.uncompared > 0) return "uncompared";
+    if (made < account.made) return "removed";
+    return new SourceCanGo(checked, account.notChecked);
+  }
+}
+
+/** Its cost does not grow with the files. Call it before the `Safety` is looked at. */
+export async function importEvidence(archive: Archive): Promise<Evidence[]> {
+  const imports = new Imports(archive), { time: restorableAt } = await restorable(archive);
+  return await Array.fromAsync(await imports.all(), async (record) => (
+    {
+      record,
+      restorableAt,
+      uncopied: await imports.uncopied(record.nr),
+      made: await imports.made(record.nr),
+    }
+  ));
+}
+
+/** A file that was copied after `safety` was found out may lack a copy, so `all` must be older. */
+export function importStatuses(all: readonly Evidence[], safety: Safety): ImportStatus[] {
+  return SourceCanGo.from(all, safety).map((answer, i) => {
+    const { record: { name, to, problems, checked = null }, uncopied } = all[i];
+    const [proof, neededFor] = answer instanceof SourceCanGo ? [answer, null] : [null, answer];
+    return { source: name, path: to, uncopied, proof, neededFor, problems, checked };
   });
 }

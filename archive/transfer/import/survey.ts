@@ -23,12 +23,15 @@ import { escaped, type Tables, unescaped } from "../../base/tables.ts";
 import { join, nameOf, parentOf } from "../history/paths.ts";
 import { changeAll, isDirectory } from "../../stored/state/inodes.ts";
 import { hashOf } from "./baseline.ts";
+import type { IsExcluded } from "./exclusions.ts";
 import { keyOf, type ListedPaths } from "./listed_paths.ts";
 import type { Making } from "./making.ts";
 
 const FINGERPRINT = `${LOCAL_PREFIX}listed`;
 /** Ends the fingerprint of a directory that has further names in the volume. */
 const MORE = "+";
+/** Older versions have excluded and compared by other rules, so their fingerprints must not fit. */
+const EDITION = 2;
 
 interface Request {
   readonly listing: SourceListing;
@@ -39,6 +42,8 @@ interface Request {
 
 /** Paths are from the source's root. */
 export class Survey {
+  /** The files in unchanged directories, which the listing passes over. */
+  skippedFiles = 0;
   /** All else that a fingerprint depends on. */
   #terms = "";
   #hasUnchanged = false;
@@ -58,12 +63,12 @@ export class Survey {
   }
 
   /** Unless it `maySkip`, all counts as changed. */
-  async run(maySkip: boolean, isExcluded: (path: string) => boolean): Promise<void> {
+  async run(maySkip: boolean, isExcluded: IsExcluded): Promise<void> {
     const { making, tables, request: { listing, to, excludes = [] } } = this;
     if (listing.digestOf === undefined) return;
     // A repair can remove names and leave the times as they are.
     const repaired = (await making.archive.volume.damage())?.lossyRepairAt ?? 0;
-    this.#terms = JSON.stringify([making.nr, excludes.toSorted(), repaired]);
+    this.#terms = JSON.stringify([EDITION, making.nr, excludes.toSorted(), repaired]);
     this.#maySkip = maySkip;
     using phase = making.archive.monitor.begin("looking for changes", "directory");
     await this.#compare("", await making.findPath(to), isExcluded);
@@ -83,7 +88,7 @@ export class Survey {
   async #compare(
     path: string,
     info: InodeInfo | FsError | null,
-    isExcluded: (path: string) => boolean,
+    isExcluded: IsExcluded,
   ): Promise<void> {
     const { making, tables, request: { listing, deletes } } = this;
     if (info === null || info instanceof FsError || !isDirectory(info)) return this.#setDue(path);
@@ -91,7 +96,9 @@ export class Survey {
     const digest = await listing.digestOf!(path, isExcluded, (below, kind) => {
       if (kind === "single") files++;
       else if (kind === "linked") this.#setDue(below);
-      else tables.run("INSERT INTO surveyed(path, parent) VALUES(?, ?)", escaped(below), info.ino);
+      else if (!isExcluded(below, true)) {
+        tables.run("INSERT INTO surveyed(path, parent) VALUES(?, ?)", escaped(below), info.ino);
+      }
     });
     const stored = info.xattrs.get(FINGERPRINT);
     const wanted = digest === null ? null : this.#fingerprintOf(path, digest, info);
@@ -102,6 +109,7 @@ export class Survey {
     if (!isSame || !this.#maySkip || (deletes && stored !== wanted)) return this.#setDue(path);
     tables.run("INSERT INTO unchanged VALUES(?)", escaped(path));
     this.#hasUnchanged = true;
+    this.skippedFiles += files;
     making.counts.present += files + (path === "" || this.#isDue(path) ? 0 : 1);
   }
 

@@ -11,12 +11,15 @@ import { EEXIST, EFBIG } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Link, NewXattr, WholeInode } from "../../../fs/live/volume.ts";
 import { DamageError, survivable } from "../../base/errors.ts";
-import { ListedChecksums } from "../read/origins.ts";
+import { chunked, ListedChecksums } from "../read/origins.ts";
+import { lengthOf } from "../../stored/pack/sparse_map.ts";
 import { describeOne } from "../../stored/state/inodes.ts";
-import { importTag } from "../../stored/state/origin.ts";
+import { importTag, madeTag } from "../../stored/state/origin.ts";
 import { TO_COPY } from "../../stored/state/queues.ts";
 import { baselineAttribute } from "./baseline.ts";
 import { CONFLICT, type Making, type WantedFile } from "./making.ts";
+
+const WRITE_BYTES = 1 << 20;
 
 /** Null: the stream has broken off, and its listing tells of that. */
 export async function unpack(making: Making, file: WantedFile, inode: WholeInode) {
@@ -24,7 +27,7 @@ export async function unpack(making: Making, file: WantedFile, inode: WholeInode
   if (workshop === null || origin === null || !data) {
     return (await making.make([inode], () => file.path))[0];
   }
-  if (data.bytes > await making.deviceBytes()) {
+  if (lengthOf(data.ranges) > await making.deviceBytes()) {
     const advice = "unpack its source, and import that";
     return new FsError(EFBIG, `it is larger than the data device: ${advice}`);
   }
@@ -32,10 +35,13 @@ export async function unpack(making: Making, file: WantedFile, inode: WholeInode
   const fill = async (link: Link, ino: number): Promise<NewXattr[]> => {
     const checksums = new ListedChecksums(origin);
     {
+      await using source = data.open();
       await using written = await volume.openToWrite(link);
       let end = 0;
-      for await (const [offset, bytes] of data.read()) {
+      for (const { offset, length } of chunked(data.ranges, WRITE_BYTES)) {
         signal.throwIfAborted();
+        const bytes = new Uint8Array(length);
+        await source.read(bytes, offset);
         checksums.update(bytes, offset);
         await written.write(bytes, offset);
         end = offset + bytes.length;
@@ -50,6 +56,7 @@ export async function unpack(making: Making, file: WantedFile, inode: WholeInode
     return [
       baselineAttribute({ ...baseline, version }),
       [importTag(making.nr), `${origin.size}`],
+      [madeTag(making.nr), `${origin.size}`],
       queued,
     ];
   };

@@ -37,14 +37,23 @@ export class Origins implements AsyncDisposable {
   }
 }
 
-/** Gets a file's data in order. What it does not get is a hole. */
+/**
+ * Gets a file's data in order. What it does not get is a hole. The name `a|b of LIST` stands for either
+ * algorithm, and is never stored.
+ */
 export class ListedChecksums {
   readonly #hashes;
   #at = 0;
 
   constructor(private readonly origin: Pick<Origin, "path" | "size" | "checksums">) {
-    this.#hashes = Object.entries(origin.checksums ?? {})
-      .map(([name, listed]) => ({ name, listed, hash: createHash(name) }));
+    this.#hashes = Object.entries(origin.checksums ?? {}).flatMap(([names, listed]) =>
+      names.split(" ")[0].split("|").map((name) => ({
+        names,
+        name,
+        listed,
+        hash: createHash(name),
+      }))
+    );
   }
 
   update(data: Uint8Array, offset: number): void {
@@ -60,10 +69,14 @@ export class ListedChecksums {
   /** Throws a DamageError unless all agree. */
   finish(): void {
     this.update(ZEROS.subarray(0, 0), this.origin.size);
-    for (const { name, listed, hash } of this.#hashes) {
-      const found = hash.digest("hex");
-      if (found === listed) continue;
-      throw new DamageError(`its source has the ${name} checksum ${found}, and the list ${listed}`);
+    const all = this.#hashes.map((one) => ({ ...one, found: one.hash.digest("hex") }));
+    for (const tried of Map.groupBy(all, ({ names }) => names).values()) {
+      const { name, found, listed } = tried.find((one) => one.found === one.listed) ?? tried[0];
+      if (found !== listed) {
+        throw new DamageError(
+          `its source has the ${name} checksum ${found}, and the list ${listed}`,
+        );
+      }
     }
   }
 }
@@ -80,7 +93,7 @@ export function* chunked(ranges: Iterable<Range>, chunkBytes: number): Iterable<
 
 /** Reads all of the file, and throws a DamageError unless it has the listed checksums. */
 export async function checkListed(
-  file: SourceFile,
+  file: Pick<SourceFile, "dataRanges" | "read">,
   origin: Pick<Origin, "path" | "size" | "checksums">,
   onData: (bytes: number) => void,
 ): Promise<void> {

@@ -1,38 +1,11 @@
 /** A bucket as a source, on a server that can be made to misbehave. mount_test.ts has a real one. */
 
 import assert from "node:assert/strict";
-import { sha256Of } from "../../../../archive/stored/pack/manifest.ts";
 import { BucketListing } from "../../../../archive/stored/sources/bucket.ts";
 import { readingAhead } from "../../../../archive/stored/sources/read_ahead.ts";
 import { FaultyS3, refusal } from "../../../helpers/faulty_s3.ts";
+import { bucketAt, serve } from "./bucket.ts";
 import { ImportRig } from "./rig.ts";
-
-/** It ignores `If-Match`, and lists two keys at a time. */
-function serve(s3: FaultyS3, objects: Map<string, Uint8Array<ArrayBuffer>>): void {
-  s3.fault = ({ op, key, query, headers }) => {
-    const etagOf = (key: string) => `"${sha256Of(objects.get(key)!)}"`;
-    if (op === "list") {
-      const keys = [...objects.keys()].filter((key) => key.startsWith(query.get("prefix")!));
-      const from = Number(query.get("continuation-token") ?? 0);
-      const contents = keys.slice(from, from + 2).map((key) =>
-        `<Contents><Key>${new URLSearchParams({ key }).toString().slice(4)}</Key>
-        <ETag>${etagOf(key)}</ETag><Size>${objects.get(key)!.length}</Size>
-        <LastModified>2020-01-01T00:00:00.250Z</LastModified></Contents>`
-      );
-      return new Response(`<Result><EncodingType>url</EncodingType>${contents.join("")}
-        <IsTruncated>${from + 2 < keys.length}</IsTruncated>
-        <NextContinuationToken>${from + 2}</NextContinuationToken></Result>`);
-    }
-    assert.equal(op, "GET", "a source is only read");
-    const name = decodeURIComponent(key), bytes = objects.get(name);
-    if (bytes === undefined) return refusal(404, "NoSuchKey");
-    const [first, last] = headers.range.match(/\d+/g)!.map(Number);
-    return new Response(bytes.subarray(first, last + 1), {
-      status: 206,
-      headers: { etag: etagOf(name), "content-range": `bytes ${first}-${last}/${bytes.length}` },
-    });
-  };
-}
 
 Deno.test("a bucket's objects are imported by any key, and only as they were listed", async () => {
   using rig = await ImportRig.begin();
@@ -70,6 +43,46 @@ Deno.test("a bucket's objects are imported by any key, and only as they were lis
   s3.fault = () => refusal(404, "NoSuchBucket");
   await rig.stage();
   assert.deepEqual(rig.disk.read(ino), objects.get(`pre/${odd}`));
+});
+
+Deno.test("a listed size is a claim until the object was read", async () => {
+  using rig = await ImportRig.begin();
+  await using s3 = new FaultyS3();
+  const sizes = { "d/parts": 70_000, empty: 0, "tier/cold": 5, denied: 5, short: 900 };
+  const objects = new Map(
+    Object.entries(sizes).map(([key, size]) => [key, rig.bytes(size).slice()]),
+  );
+  serve(s3, objects, (key) => key === "short" ? 300 : 0);
+  const { fault } = s3,
+    codes = new Map([["tier/cold", "InvalidObjectState"], ["denied", "AccessDenied"]]);
+  s3.fault = (call, rest) =>
+    codes.has(call.key) ? refusal(403, codes.get(call.key)!) : fault(call, rest);
+  const problems = await rig.import(await bucketAt(rig, s3));
+  assert.match(
+    problems.join("\n"),
+    /^\S*denied: .*AccessDenied.*\n\S*cold: it is in cold storage: thaw it$/,
+  );
+  assert.deepEqual(
+    await rig.import(await bucketAt(rig, s3), { excludes: ["tier/", "denied"] }),
+    [],
+  );
+  assert.match(await rig.stage(), /short failed: .* has 900 bytes, but was listed with 300/);
+  for (const key of ["d/parts", "empty"]) {
+    assert.deepEqual(rig.disk.read(rig.ino(`in/${key}`)), objects.get(key));
+  }
+});
+
+Deno.test("a prefix may have any characters, and an excluded key is no problem", async () => {
+  using rig = await ImportRig.begin();
+  await using s3 = new FaultyS3();
+  const prefixes = { "東京 a+b": "東京 a+b", "a%23b%3F": "a#b?", "50% é": "50% é" };
+  for (const [to, prefix] of Object.entries(prefixes)) {
+    const data = rig.bytes(9).slice();
+    serve(s3, new Map(["f", "tmp/./x", "/tmp/y"].map((key) => [`${prefix}/${key}`, data])));
+    assert.deepEqual(await rig.import(await bucketAt(rig, s3, to), { to, excludes: ["tmp"] }), []);
+    await rig.stage();
+    assert.deepEqual(rig.disk.read(rig.ino(`${to}/f`)), data);
+  }
 });
 
 Deno.test("a reader who goes on has requests ahead, and no byte is fetched twice for it", async () => {

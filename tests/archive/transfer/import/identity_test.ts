@@ -30,7 +30,8 @@ for (const [stranger, make] of Object.entries(STRANGERS)) {
     rig.sh("rm -r src; mv away src");
     assert.deepEqual([await rig.import(), rig.notes, rig.counts.imported], [[], [], 1]);
     await rig.once();
-    assert.equal(await rig.needsAfterRepeat(), "can go, can go");
+    const needs = (await rig.needsAfterRepeat()).split(", ").sort();
+    assert.deepEqual(needs, ["can go", make === "mkdir src" ? "empty" : "can go"]);
   });
 }
 
@@ -42,7 +43,7 @@ Deno.test("files that wait for a source are still read from it after an import o
   await rig.import();
   rig.sh("rmdir src; mv away src");
   assert.equal(await rig.once(), "");
-  assert.equal(await rig.needsAfterRepeat(), "can go, can go");
+  assert.deepEqual((await rig.needsAfterRepeat()).split(", ").sort(), ["can go", "empty"]);
 });
 
 Deno.test("a source that comes back with other inode numbers is the same source", async () => {

@@ -88,3 +88,62 @@ Deno.test("a bag's manifest is read in the encoding that the bag declares", asyn
   }
   assert.equal(await rig.once(), "");
 });
+
+const PACKINGS = ["x.tar", "x.tar.xz", "x.zip", "pipe"];
+const PACK = "tar cf ../x.tar --sort=name *; xz -0k ../x.tar; zip -qr ../x.zip *";
+
+/** The paths that have other contents than are listed, and all other problems. */
+async function faultsOf(rig: ImportRig, to: string, lists: string[] = []): Promise<string[]> {
+  const problems = await rig.import(to === "pipe" ? await rig.pipe("x.tar.xz", to) : to, {
+    to,
+    lists,
+  });
+  const failures = (await rig.copy({}, [rig.ino(to)])).split("\n").filter((line) =>
+    line.includes("failed")
+  );
+  return [...problems, ...failures]
+    .map((line) => line.slice(to.length + 1).replace(/( failed)?: its source has the .*/, ""))
+    .sort();
+}
+
+Deno.test("lists in any spelling and algorithm check each kind of source alike", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`mkdir -p src/d; cd src; for f in ${NFD} rotten gone; do echo $f >d/$f; done
+    openssl dgst -sha3-256 -r d/* | sed 's/${NFD}/${NFC}/' | tr / '\\\\' >../sha3
+    sha256sum d/r* d/c* | sed 's/${NFD}/${NFC}/' >../sha2; echo evil >d/rotten; rm d/gone; ${PACK}`);
+  for (const to of ["src", ...PACKINGS]) {
+    const wanted = [
+      "d\\gone: it has a listed checksum, but the source has no such file",
+      "d/rotten",
+    ];
+    assert.deepEqual(
+      [await faultsOf(rig, to, ["sha3", "sha2"]), rig.counts.unchecked],
+      [wanted.sort(), 0],
+      to,
+    );
+  }
+});
+
+Deno.test("a bag is checked alike however it is packed, with its manifests last", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`mkdir -p src/b/data; cd src/b; echo 'BagIt-Version: 1.0' >bagit.txt
+    for f in 5% bad gone; do echo $f >data/$f; done; sha1sum data/* | sed s/%/%25/ >manifest-sha1.txt
+    md5sum *.txt >tags; mv tags tagmanifest-md5.txt; echo evil >data/bad; mv data/{gone,more}; cd ..; ${PACK}`);
+  for (const to of PACKINGS) {
+    assert.deepEqual(await faultsOf(rig, to), [
+      "b/data/bad",
+      "b/data/gone: it has a listed checksum, but the source has no such file",
+      "b/data/more: no manifest of its bag lists it",
+    ], to);
+    assert.match(rig.notes.join("\n"), /^files are checked by [^\n]*$/);
+  }
+});
+
+Deno.test("a list speaks of the last member of a name", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("echo old >f; tar czf 1.tgz f; echo newer >f; tar czf 2.tgz f; md5sum f >list");
+  for (const _ of [1, 2]) {
+    assert.deepEqual(await rig.import("1.tgz 2.tgz", { lists: ["list"] }), []);
+  }
+  assert.equal(rig.text("in/f"), "newer\n");
+});

@@ -7,7 +7,7 @@ import type { SourceListing } from "../../../../archive/base/import_source.ts";
 import { importTree } from "../../../../archive/transfer/import/import.ts";
 import type { ImportCounts } from "../../../../archive/transfer/import/making.ts";
 import type { Policy } from "../../../../archive/base/policy/policy.ts";
-import { listLocal, sourceOpener } from "../../../../archive/stored/sources/open.ts";
+import { listLocal, listPipe, sourceOpener } from "../../../../archive/stored/sources/open.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
 import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { listAt } from "../../../../cli/archive/path_list.ts";
@@ -69,6 +69,16 @@ export class ImportRig extends Rig implements Disposable {
     return problems.sort();
   }
 
+  /** A file of the place as standard input. */
+  pipe(name: string, to = "in"): Promise<SourceListing> {
+    const chunks = () => ReadableStream.from([Deno.readFileSync(`${this.place.dir}/${name}`)]);
+    return listPipe(this.env(), chunks, to, { idOf: () => null });
+  }
+
+  text(path: string): string {
+    return new TextDecoder().decode(this.disk.read(this.ino(path)));
+  }
+
   ino(path: string): number {
     return this.disk.tree().get(path)!.ino;
   }
@@ -98,7 +108,9 @@ export class ImportRig extends Rig implements Disposable {
 
   async status() {
     const status = await archiveStatus(await this.archive());
-    const needs = status.imports.map(({ neededFor }) => neededFor ?? "can go").join(", ");
+    const needs = status.imports.map(({ proof, neededFor }) => proof ? "can go" : neededFor).join(
+      ", ",
+    );
     return { ...status, needs, reasons: verdictOf(status).reasons.map(({ id }) => id) };
   }
 

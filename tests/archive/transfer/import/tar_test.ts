@@ -189,7 +189,15 @@ Deno.test("whatever a tar file holds, its members lie within it and within their
       return into.set(part), Promise.resolve(part.length);
     };
     const names = { name: "t", scope: "t", key: "t", address: { directory: "/", ino: 1 } };
-    await using listing = new TarListing(names, env, () => 1);
+    await using listing = new TarListing(
+      {
+        ...names,
+        identity: "",
+        changed: () => Promise.resolve([]),
+      },
+      env,
+      () => 1,
+    );
     await listing.add({ name: "t", path: "t", identity: "", size, read }).catch((e: unknown) => {
       assert.ok(e instanceof FsError && e.errno === EINVAL, e as Error);
       seen.refused++;
@@ -296,7 +304,8 @@ with Z.ZipFile("outer.zip", "w") as z: z.write("x.zip")'
   head -c -30 x.zip >cut.zip; head -c -30 outer.zip >nested.zip; sed s/sound/round/ x.zip >crc.zip`);
   for (const name of ["cut.zip", "nested.zip"]) await assert.rejects(rig.import(name), /its end/);
   assert.equal(rig.disk.tree().size, 0);
-  assert.match(`${await rig.import("crc.zip")}`, /bad CRC.*may be damaged/);
+  assert.match(`${await rig.import("crc.zip")}`, /^in\/f: it is damaged in the zip file: bad CRC$/);
+  assert.ok(!rig.disk.tree().has("in/f"));
 });
 
 Deno.test("an incremental dump is refused in words, in both of its formats", async () => {

@@ -1,0 +1,83 @@
+/**
+ * The compressions of tar files, which the system's programs unpack.
+ *
+ * Invariant: output ends without an error only after its program has read all input and succeeded, and
+ * so has compared every checksum that the input has.
+ */
+
+import { EINVAL, ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { DamageError } from "../../base/errors.ts";
+import { withoutPadding } from "./frames.ts";
+
+type Chunks = AsyncGenerator<Uint8Array, void>;
+
+/** The decompressor has found damage, so the bytes that it gave before may be wrong too. */
+export class UnpackError extends DamageError {}
+
+/** This host cannot unpack the input, which may well be sound. */
+export class CannotUnpackError extends FsError {}
+
+interface Compression {
+  /** Of its first bytes, in hexadecimal. */
+  readonly magic: RegExp;
+  readonly command: readonly string[];
+  readonly lacksChecksum?: (head: Uint8Array) => boolean;
+  /** Stands between the source and the program. */
+  readonly filter?: (input: Chunks, onNoChecksum: () => void) => Chunks;
+}
+
+/** The largest windows of xz and zstd take this much memory. */
+const XZ = ["xz", "-dc", "--memlimit=2GiB"], ZSTD = ["zstd", "-dcq", "--long=31"];
+const always = () => true;
+const COMPRESSIONS: readonly Compression[] = [
+  { magic: /^1f8b/, command: ["gzip", "-dc"] },
+  { magic: /^1f9d/, command: ["gzip", "-dc"], lacksChecksum: always },
+  { magic: /^425a68/, command: ["bzip2", "-dc"] },
+  { magic: /^fd377a585a00/, command: XZ, lacksChecksum: (head) => head[7] === 0 },
+  { magic: /^5d0000/, command: XZ, lacksChecksum: always },
+  // pzstd begins with a skippable frame.
+  { magic: /^(28b52ffd|5.2a4d18)/, command: ZSTD, filter: withoutPadding },
+  { magic: /^04224d18/, command: ["lz4", "-dc"], filter: withoutPadding },
+  { magic: /^02214c18/, command: ["lz4", "-dc"], lacksChecksum: always },
+  { magic: /^4c5a4950/, command: ["lzip", "-dc"] },
+];
+/** The programs have one exit status for damage and for these causes. */
+const NO_DAMAGE = /memory|allocat|dictionary mismatch|unsupported (options|zip)/i;
+const GZIP_TRAILING_DATA = 2;
+
+export const compressionOf = (head: Uint8Array): Compression | undefined =>
+  COMPRESSIONS.find(({ magic }) => magic.test(head.subarray(0, 8).toHex()));
+
+function start([program, ...args]: readonly string[]): Deno.ChildProcess {
+  const pipes = { stdin: "piped", stdout: "piped", stderr: "piped" } as const;
+  try {
+    return new Deno.Command(program, { args, ...pipes, env: { LC_ALL: "C" } }).spawn();
+  } catch (e) {
+    if (!(e instanceof Deno.errors.NotFound)) throw e;
+    const where = program === "bsdtar" ? " (libarchive-tools on Debian)" : "";
+    throw new CannotUnpackError(ENOENT, `install ${program}${where}, which unpacks it`);
+  }
+}
+
+/** What a program makes of `input`. It is killed if its output is not read to the end. */
+export async function* outputOf(command: readonly string[], input: Chunks): Chunks {
+  await using child = start(command);
+  // A program that has given up closes its pipe, and says why itself.
+  const feeding = ReadableStream.from(input).pipeTo(child.stdin).catch((e: unknown) => e);
+  const complaints = new Response(child.stderr).text(), [program] = command;
+  yield* child.stdout;
+  const { success, code, signal } = await child.status, unread = await feeding;
+  const line = (await complaints).trim().split("\n")[0].trim().slice(0, 300) ||
+    `${program} has ended with status ${code}`;
+  if (unread instanceof FsError) throw unread;
+  if (success) return;
+  if (program === "gzip" && code === GZIP_TRAILING_DATA) {
+    throw new FsError(EINVAL, "other data follows the end of its compression");
+  }
+  if (signal === null && !NO_DAMAGE.test(line)) {
+    throw new UnpackError(`it cannot be unpacked (${line})`);
+  }
+  const why = signal === null ? line : `${program} was ended by ${signal}`;
+  throw new CannotUnpackError(EINVAL, `this host cannot unpack it (${why})`);
+}

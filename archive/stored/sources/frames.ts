@@ -1,0 +1,76 @@
+/**
+ * Walks the frames of zstd (RFC 8878) and lz4 on their way to the decompressor. Each frame may have a
+ * checksum or not, and both programs fail on the zeros with which bsdtar and tapes fill the last block.
+ *
+ * Invariant: nothing but zeros behind the last frame is left out without making the program fail.
+ */
+
+import { Buffer } from "node:buffer";
+import { Bytes } from "../../base/bytes.ts";
+
+/** Yields the bytes that it has walked over. */
+type Walk<Result = void> = AsyncGenerator<Uint8Array, Result>;
+
+const FRAMES = new Map([[0xfd2fb528, zstdFrame], [0x184d2204, lz4Frame]]);
+/** Without its last digit. */
+const SKIPPABLE = 0x184d2a5, CHECKSUM_BYTES = 4;
+
+async function* pass(bytes: Bytes, length: number): Walk {
+  for (const end = bytes.position + length; bytes.position < end && !await bytes.isAtEnd();) {
+    yield bytes.upTo(end - bytes.position);
+  }
+}
+
+/** What is cut off reads as zeros, and the program reports it. */
+async function* number(bytes: Bytes, length: number): Walk<number> {
+  const parts = await Array.fromAsync(pass(bytes, length));
+  yield* parts;
+  return Buffer.concat([...parts, new Uint8Array(length)]).readUIntLE(0, length);
+}
+
+/** Returns whether it has a checksum. */
+async function* zstdFrame(bytes: Bytes): Walk<boolean> {
+  const flags = yield* number(bytes, 1),
+    isSingleSegment = flags >> 5 & 1,
+    hasChecksum = !!(flags & 4);
+  const windowBytes = 1 - isSingleSegment, dictionaryBytes = [0, 1, 2, 4][flags & 3];
+  const sizeBytes = [isSingleSegment, 2, 4, 8][flags >> 6];
+  yield* pass(bytes, windowBytes + dictionaryBytes + sizeBytes);
+  for (let isLast = false; !isLast && !await bytes.isAtEnd();) {
+    const block = yield* number(bytes, 3), isRun = (block >> 1 & 3) === 1;
+    yield* pass(bytes, isRun ? 1 : block >> 3);
+    isLast = (block & 1) === 1;
+  }
+  if (hasChecksum) yield* pass(bytes, CHECKSUM_BYTES);
+  return hasChecksum;
+}
+
+/** Returns whether it has a checksum, or each of its blocks has. */
+async function* lz4Frame(bytes: Bytes): Walk<boolean> {
+  const flags = yield* number(bytes, 1),
+    hasChecksum = !!(flags & 4),
+    checksBlocks = !!(flags & 0x10);
+  const sizeBytes = flags & 8, dictionaryBytes = flags & 1 ? 4 : 0;
+  yield* pass(bytes, 2 + sizeBytes + dictionaryBytes);
+  for (let block; (block = yield* number(bytes, 4)) !== 0;) {
+    yield* pass(bytes, (block & 0x7fffffff) + (checksBlocks ? CHECKSUM_BYTES : 0));
+  }
+  if (hasChecksum) yield* pass(bytes, CHECKSUM_BYTES);
+  return hasChecksum || checksBlocks;
+}
+
+export async function* withoutPadding(input: Walk, onNoChecksum: () => void): Walk {
+  const bytes = new Bytes(input);
+  while (!await bytes.isAtEnd()) {
+    const first = bytes.upTo(1);
+    if (first[0] === 0) {
+      for await (const rest of pass(bytes, Infinity)) if (rest.some(Boolean)) return yield first;
+      return;
+    }
+    yield first;
+    const magic = first[0] + 256 * (yield* number(bytes, 3)), frame = FRAMES.get(magic);
+    if (magic >>> 4 === SKIPPABLE) yield* pass(bytes, yield* number(bytes, 4));
+    else if (frame === undefined) yield* pass(bytes, Infinity);
+    else if (!(yield* frame(bytes))) onNoChecksum();
+  }
+}

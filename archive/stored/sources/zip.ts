@@ -1,0 +1,163 @@
+/**
+ * Reads a zip file by its central directory. Load this file only when it is needed, since the library
+ * would slow the start of every command.
+ *
+ * Invariant: each byte of the file belongs to a listed member or to the directory, or is reported.
+ */
+
+import * as zip from "@zip.js/zip.js";
+import { EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { type LiveFile, openFile } from "../../../fs/live/file.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import { survivable } from "../../base/errors.ts";
+import type { NotChecked, SourceProblem } from "../../base/import_source.ts";
+import { escaped, Tables } from "../../base/tables.ts";
+import { TO_READ } from "./directory.ts";
+import { limitOf, type Member, overLimit, type Packed, type StreamOptions } from "./packed.ts";
+import { asDamage, dataOf, fieldsOf, hasCodePage, nameOf } from "./zip_entries.ts";
+
+const OPTIONS = {
+  useWebWorkers: false,
+  // Names are judged one by one, as those of tar files are.
+  filenameValidation: "tolerant",
+  checkLocalDirectory: true,
+  checkLocalFilename: true,
+  extractAppendedData: true,
+} as const;
+/** A gap of this size holds a data descriptor or a marker, but no member. */
+const MOST_GAP_BYTES = 24;
+/** How the program of a self-extracting file begins: on Windows, on Linux, or as a script. */
+const PROGRAM = /^(4d5a|7f454c46|2321)/;
+const LACKS_END = "the zip file lacks its end: it may be cut off";
+const REFUSALS = new Map([
+  [zip.ERR_EOCDR_NOT_FOUND, LACKS_END],
+  [zip.ERR_SPLIT_ZIP_FILE, "it is a part of a split zip file: join the parts with `zip -s 0`"],
+  [
+    zip.ERR_ENCRYPTED_CENTRAL_DIRECTORY,
+    "it needs a password: unpack it, and import that directory",
+  ],
+]);
+/** The library reads and checks a member's local header before it looks at this signal. */
+const BEFORE_DATA = AbortSignal.abort();
+
+class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
+  static async open(path: string): Promise<FileReader> {
+    const file = await openFile(path, { flags: TO_READ, blocking: true });
+    return Object.assign(new FileReader(file), { size: (await file.stat()).size });
+  }
+
+  private constructor(private readonly file: LiveFile) {
+    super(file);
+  }
+
+  override async readUint8Array(offset: number, length: number): Promise<Uint8Array> {
+    const bytes = new Uint8Array(
+      offset < 0 ? 0 : Math.max(0, Math.min(length, this.size - offset)),
+    );
+    return bytes.length === 0 ? bytes : bytes.subarray(0, await this.file.read(bytes, offset));
+  }
+
+  async isProgram(): Promise<boolean> {
+    return PROGRAM.test((await this.readUint8Array(0, 4)).toHex());
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.file.close();
+  }
+}
+
+/** By its end, so also with something in front. */
+export async function isZipFile(path: string): Promise<boolean> {
+  await using file = await FileReader.open(path);
+  return await zip.isZipFile(file);
+}
+
+export class ZipFile implements Packed {
+  /** Each member has its own checksum. */
+  readonly isDoubtful = false;
+  readonly notChecked = new Set<NotChecked>();
+
+  constructor(
+    readonly name: string,
+    readonly identity: string,
+    private readonly env: Pick<ArchiveEnv, "spool" | "monitor" | "signal">,
+    private readonly options: StreamOptions,
+  ) {}
+
+  async *members(): AsyncIterable<Member | SourceProblem> {
+    const { spool, monitor, signal } = this.env;
+    await using file = await FileReader.open(this.name);
+    using tables = new Tables(spool), phase = monitor.begin(`reading ${this.name}`, "member");
+    tables.define(`CREATE TABLE spans(start, end);
+      CREATE TABLE names(path TEXT PRIMARY KEY, contents) WITHOUT ROWID`);
+    const reader = new zip.ZipReader(file, OPTIONS), limit = limitOf(this.options, file.size);
+    let unpacked = 0;
+    for await (const entry of this.#entriesOf(reader)) {
+      signal.throwIfAborted();
+      phase.count++;
+      const name = nameOf(entry), { offset: at, uncompressedSize: size } = entry;
+      const problem = (problem: string) => ({ where: `${this.name}: ${name}`, name, problem });
+      const fields = await readLocalHeader(entry).then(() => fieldsOf(entry)).catch(survivable);
+      const end = (entry.localDirectory?.dataOffset ?? at) + entry.compressedSize;
+      tables.run("INSERT INTO spans VALUES(?, ?)", at, end);
+      if (fields instanceof FsError) {
+        yield problem(fields.message);
+        continue;
+      }
+      if (hasCodePage(entry)) this.notChecked.add("code_page");
+      if (replacesOther(tables, fields.path, entry)) {
+        yield problem("two different members have this name, and only the later one is kept");
+      }
+      const chunks = async function* () {
+        if (unpacked + size > limit) throw overLimit(name, limit);
+        unpacked += size;
+        yield* dataOf(entry);
+      };
+      yield { fields, at, size, ranges: [{ offset: 0, length: size }], chunks };
+    }
+    const problem = await this.#whatIsUnlisted(file, reader, tables);
+    if (problem !== null) yield { where: this.name, problem };
+  }
+
+  async *#entriesOf(reader: zip.ZipReader<LiveFile>): AsyncIterable<zip.FileEntry> {
+    try {
+      // Directories can be read too, although the library's types do not say so.
+      yield* reader.getEntriesGenerator() as AsyncIterable<zip.FileEntry>;
+    } catch (e) {
+      if (e instanceof FsError) throw e;
+      const { message } = e as Error;
+      const why = REFUSALS.get(message) ?? `the zip file's directory is damaged (${message})`;
+      throw new FsError(EINVAL, `${this.name}: ${why}`);
+    }
+  }
+
+  async #whatIsUnlisted(file: FileReader, reader: zip.ZipReader<LiveFile>, tables: Tables) {
+    tables.run("INSERT INTO spans VALUES(?, ?)", reader.directoryOffset!, file.size);
+    const gap = tables.one<{ last: number; start: number }>(
+      `SELECT * FROM (SELECT lag(end, 1, ?) OVER (ORDER BY start) AS last, start FROM spans)
+        WHERE start - last > ${MOST_GAP_BYTES} LIMIT 1`,
+      await file.isProgram() ? null : 0,
+    );
+    const hasMore = reader.appendedData!.some(Boolean);
+    // The end that was found is that of a zip file which is stored in this one.
+    if (gap?.last === 0 && hasMore) throw new FsError(EINVAL, `${this.name}: ${LACKS_END}`);
+    if (gap) {
+      return `bytes ${gap.last} to ${gap.start} belong to no member that its directory lists`;
+    }
+    return hasMore ? "other data follows its end, and is not imported" : null;
+  }
+}
+
+async function readLocalHeader(entry: zip.FileEntry): Promise<void> {
+  await entry.getData(new zip.Uint8ArrayWriter(), { passThrough: true, signal: BEFORE_DATA })
+    .catch((e) => e === BEFORE_DATA.reason || Promise.reject(asDamage(e)));
+}
+
+/** Unlike tar, zip never appends a newer version: such members are two files, as from a cloud drive. */
+function replacesOther(tables: Tables, path: string, entry: zip.FileEntry): boolean {
+  const sql = `INSERT INTO names VALUES(?, ?)
+    ON CONFLICT DO UPDATE SET contents = contents RETURNING contents`;
+  const contents = `${entry.uncompressedSize} ${entry.crc32}`;
+  return tables.lists(sql, escaped(path), contents)[0][0] !== contents;
+}

@@ -1,0 +1,131 @@
+/**
+ * Holds the files of any kind of source against its lists and bags.
+ *
+ * Invariant: each listed file gets its checksums or is reported as missing, and each file that no list
+ * checks is counted.
+ */
+
+import { survivable } from "../../base/errors.ts";
+import type { SourceEntry, SourceListing } from "../../base/import_source.ts";
+import type { List } from "../../base/lists.ts";
+import { escaped, type Tables, unescaped } from "../../base/tables.ts";
+import { isFile } from "../../stored/state/inodes.ts";
+import type { Checksums } from "../../stored/state/origin.ts";
+import { join, parentOf } from "../history/paths.ts";
+import { checkListed, ListedChecksums } from "../read/origins.ts";
+import { ChecksumTable } from "./checksums.ts";
+import type { IsExcluded } from "./exclusions.ts";
+import type { Making } from "./making.ts";
+
+export class ListChecks {
+  hasUncheckedBag = false;
+  readonly #table: ChecksumTable;
+
+  constructor(
+    private readonly making: Making,
+    private readonly tables: Tables,
+    private readonly request: { listing: SourceListing; to: string; lists: readonly List[] },
+    private readonly isExcluded: IsExcluded,
+  ) {
+    this.#table = new ChecksumTable(tables, request.listing);
+    tables.define("CREATE TABLE piped(id INTEGER PRIMARY KEY, path TEXT UNIQUE)");
+  }
+
+  get isEmpty(): boolean {
+    return this.#table.isEmpty;
+  }
+
+  /** Throws if a list cannot be understood. */
+  async begin(): Promise<void> {
+    const { listing, lists } = this.request;
+    await using reader = this.making.archive.openSource(listing.address);
+    for (const list of lists) await this.#table.add(list, reader);
+    if (!listing.isPipe) await this.#addBags();
+  }
+
+  /** Returns whether there are any. */
+  async #addBags(): Promise<boolean> {
+    await using reader = this.making.archive.openSource(this.request.listing.address);
+    const manifests = await this.#table.addBags(reader, this.isExcluded);
+    if (manifests.length > 0) {
+      this.making.note(null, `files are checked by ${manifests.join(", ")}`);
+    }
+    return manifests.length > 0;
+  }
+
+  /** What the file's contents must have when they are read. An empty one is checked at once. */
+  take({ path, location, isSuperseded }: SourceEntry): Checksums | undefined {
+    if (isSuperseded) return undefined;
+    const checksums = this.#table.take(path);
+    if (!this.request.listing.isPipe) this.#judge(path, location !== null, checksums);
+    else this.tables.run("REPLACE INTO piped(path) VALUES(?)", escaped(path));
+    try {
+      if (location?.size === 0) new ListedChecksums({ ...location, checksums }).finish();
+    } catch (e) {
+      this.#complain(path, survivable(e).message);
+    }
+    return checksums;
+  }
+
+  async end(): Promise<void> {
+    if (this.request.listing.isPipe) await this.#endPipe();
+    for (const path of this.#table.untaken()) {
+      if (this.isExcluded(path)) continue;
+      this.#complain(path, "it has a listed checksum, but the source has no such file");
+    }
+  }
+
+  #judge(path: string, isRegular: boolean, checksums: Checksums | undefined): void {
+    const { making, request: { listing, to } } = this;
+    if (this.#table.declaresUncheckedBag(path)) {
+      this.hasUncheckedBag = true;
+      const advice = listing.kind !== "tree"
+        ? "unpack it, and import it by itself"
+        : `import it by itself${
+          "s3" in listing.address ? "" : ", or give its manifest with --checksums"
+        }`;
+      const why = listing.tops.includes(parentOf(path))
+        ? "it has no manifest of a known algorithm"
+        : advice;
+      making.note(join(to, parentOf(path)), `this bag is not checked: ${why}`);
+    }
+    if (this.isEmpty || isRegular === (checksums !== undefined)) return;
+    making.counts.unchecked++;
+    if (isRegular && this.#table.isPayload(path)) {
+      this.#complain(path, "no manifest of its bag lists it");
+    }
+  }
+
+  /** The manifests of a bag can come last, so its files are read again from the volume. */
+  async #endPipe(): Promise<void> {
+    const hasBags = await this.#addBags();
+    for (const row of this.tables.paged<{ path: string }>("SELECT * FROM piped WHERE 1", "id")) {
+      const path = unescaped(row.path), checksums = this.#table.take(path);
+      const isRegular = await this.request.listing.find(path) !== null;
+      this.#judge(path, isRegular, checksums);
+      if (!hasBags || !isRegular || !checksums || this.making.workshop === null) continue;
+      await this.#checkInVolume(path, checksums).catch((e) =>
+        this.#complain(path, survivable(e).message)
+      );
+    }
+  }
+
+  /** A file that was released meanwhile is staged, as for any reader. */
+  async #checkInVolume(path: string, checksums: Checksums): Promise<void> {
+    const { making } = this, { volume, signal } = making.archive;
+    const info = await making.findPath(join(this.request.to, path));
+    if (info === null || !isFile(info)) return void making.counts.unchecked++;
+    await using file = await volume.open(info.ino);
+    const whole = {
+      read: async (into: Uint8Array, offset: number) => void await file.read(into, offset),
+      async *dataRanges() {
+        yield { offset: 0, length: info.size };
+      },
+    };
+    await checkListed(whole, { path, size: info.size, checksums }, () => signal.throwIfAborted());
+  }
+
+  #complain(path: string, message: string): void {
+    this.making.problem(join(this.request.to, path), message);
+  }
+}

@@ -1,0 +1,235 @@
+/** "The source can go", of real sources on a model site. */
+
+import assert from "node:assert/strict";
+import type { SourceListing } from "../../../archive/base/import_source.ts";
+import { listLocal } from "../../../archive/stored/sources/open.ts";
+import { type ImportRecord, Imports } from "../../../archive/stored/state/imports.ts";
+import { importEvidence, importStatuses } from "../../../archive/transfer/import/status.ts";
+import { FaultyS3 } from "../../helpers/faulty_s3.ts";
+import { KILLED } from "../model/site.ts";
+import { bucketAt, serve } from "../transfer/import/bucket.ts";
+import { ImportRig } from "../transfer/import/rig.ts";
+import { allClear } from "./table.ts";
+
+/** `pack` makes each kind of file from `src`. All times are equal, and gzip only stores. */
+const PACK = `pack() (cd src; touch -d @1000000000 * .; rm -f ../x.*; tar cf ../x.tar *
+  pigz -0 <../x.tar >../x.tgz; zip -q0 ../x.zip *)`;
+const FILES = ["x.tar", "x.tgz", "x.zip"], ROT = "sed -i s/'of a'/'of A'/";
+
+type Case = (rig: ImportRig) => Promise<void>;
+
+const test = (title: string, body: Case) =>
+  Deno.test(title, async () => {
+    using rig = await ImportRig.begin(["a", "b"]);
+    repack(rig, 'mkdir src; for f in a b c; do echo "text of $f" >src/$f; done');
+    await body(rig);
+  });
+
+const repack = (rig: ImportRig, change: string) => rig.sh(`${PACK}; ${change}; pack`);
+
+const each = (
+  sources: string[],
+  title: string,
+  body: (rig: ImportRig, source: string) => Promise<void>,
+) =>
+  Object.fromEntries(
+    sources.map((one): [string, Case] => [`${title} (${one})`, (rig) => body(rig, one)]),
+  );
+
+async function says(rig: ImportRig, ...needs: string[]): Promise<void> {
+  assert.deepEqual((await rig.status()).needs.split(", ").sort(), needs);
+}
+
+/** After the agent has done all that it can. */
+const endsWith = (rig: ImportRig, ...needs: string[]) => rig.once().then(() => says(rig, ...needs));
+
+const listingOf = (rig: ImportRig, name: string): Promise<SourceListing> =>
+  listLocal(rig.env(), [`${rig.place.dir}/${name}`], { volumeDevice: -1, idOf: () => null });
+
+async function rewrite(rig: ImportRig, change: (record: ImportRecord) => Partial<ImportRecord>) {
+  const imports = new Imports(await rig.archive()), [record] = await imports.all();
+  await imports.put({ ...record, ...change(record) });
+}
+
+allClear<Case>("the source can go", test, {
+  nothing: {
+    ...each(
+      ["disk", "none.tar", "none.tar.gz", "none.zip"],
+      "it has no file",
+      async (rig, source) => {
+        rig.sh(
+          `mkdir -p disk/lost+found; tar cf none.tar -T /dev/null; gzip -k none.tar; zip -q none.zip disk`,
+        );
+        for (const _ of [1, 2]) await rig.import(source);
+        await endsWith(rig, "empty");
+      },
+    ),
+    async "a pattern excludes everything"(rig) {
+      await rig.import("x.zip", { excludes: ["?"] });
+      await endsWith(rig, "empty");
+    },
+    ...each(FILES, "the reader drops a member without a word", async (rig, source) => {
+      const listing = await listingOf(rig, source), all = listing.entries();
+      listing.entries = async function* () {
+        for await (const one of all) if (!("path" in one && one.path === "b")) yield one;
+      };
+      assert.match(`${await rig.import(listing)}`, /it has 3 files, but 2 were imported/);
+      await rewrite(rig, () => ({ problems: 0 }));
+      await endsWith(rig, "repeat");
+    }),
+    async "a bucket lists no bytes for an object that has some"(rig) {
+      await using s3 = new FaultyS3();
+      serve(s3, new Map([["f", new TextEncoder().encode("film")]]), () => 0);
+      for (const _ of [1, 2]) await rig.import(await bucketAt(rig, s3));
+      await endsWith(rig, "can go");
+      await rig.stage();
+      assert.equal(rig.text("in/f"), "film");
+    },
+  },
+  names: {
+    ...each(FILES, "another delivery has its name", async (rig, source) => {
+      await rig.import(source);
+      await rig.once();
+      repack(rig, "rm src/[ab]; echo another one >src/c");
+      assert.match(`${await rig.import(source)}`, /^in\/c: exists with another size/);
+      await endsWith(rig, "other_import", "problems");
+    }),
+    async "a similar delivery would replace a file that has no copy"(rig) {
+      await rig.import("x.zip");
+      repack(rig, "echo another one >src/c");
+      assert.match(`${await rig.import("x.zip")}`, /^in\/c: .* has no copy yet/);
+      await endsWith(rig, "problems");
+      assert.deepEqual([await rig.import("x.zip"), rig.text("in/c")], [[], "another one\n"]);
+      await endsWith(rig, "can go");
+    },
+    ...each(
+      ["src", ...FILES],
+      "another file has the same name, size and time",
+      async (rig, source) => {
+        rig.sh(`${ROT} x.tar; gzip <x.tar >other.tgz; ${PACK}; pack`);
+        await rig.import("other.tgz");
+        for (const _ of [1, 2]) assert.deepEqual(await rig.import(source), []);
+        await says(rig, "restore_point", "uncopied");
+        await endsWith(rig, "can go", "uncompared");
+        assert.match(`${await rig.import(source)}`, /^in\/a: exists with other contents[^:]*$/);
+        await endsWith(rig, "can go", "problems");
+      },
+    ),
+  },
+  meanwhile: {
+    ...each(FILES, "it is replaced while it is read", async (rig, source) => {
+      const listing = await listingOf(rig, source);
+      repack(rig, `${ROT} src/a; ln ${source} old`);
+      assert.match(`${await rig.import(listing)}`, /it has changed during the import/);
+      await endsWith(rig, source === "x.tar" ? "uncopied" : "problems");
+    }),
+    async "a directory gets a file behind the import"(rig) {
+      await rig.import();
+      rig.sh("echo new >src/d");
+      await endsWith(rig, "repeat");
+    },
+  },
+  undone: {
+    ...each(
+      ["src", ...FILES],
+      "a file is imported, and removed before its copy",
+      async (rig, source) => {
+        for (const _ of [1, 2]) await rig.import(source);
+        rig.disk.remove(rig.disk.at("in/b"));
+        await endsWith(rig, "removed");
+        await rig.import(source);
+        await rig.once();
+        await rig.import(source);
+        rig.disk.remove(rig.disk.at("in/b"));
+        await endsWith(rig, "can go");
+      },
+    ),
+    async "a damaged copy takes its place for a while"(rig) {
+      await rig.import("x.tgz");
+      rig.sh(`${ROT} x.tgz`);
+      await rig.import("x.tgz");
+      await endsWith(rig, "problems");
+      assert.equal(rig.text("in/a"), "text of a\n");
+    },
+  },
+  twoAtOnce: {
+    async "a second import reads from within it"(rig) {
+      rig.sh("cp x.tar src");
+      for (const _ of [1, 2]) await rig.import();
+      await endsWith(rig, "can go");
+      await rig.import("src/x.tar", { to: "other" });
+      await says(rig, "other_import", "uncopied");
+    },
+    async "two zip files were written into one"(rig) {
+      rig.sh("zip -q y.zip x.tar; cat y.zip x.zip >both.zip");
+      await rig.import("both.zip");
+      await endsWith(rig, "problems");
+    },
+  },
+  trickle: {
+    async "users' files get copies and restore points, and the source is away"(rig) {
+      for (const _ of [1, 2]) await rig.import();
+      rig.sh("mv src away");
+      rig.file("in/own");
+      await endsWith(rig, "uncopied");
+      rig.sh("mv away src");
+      rig.file("in/more");
+      await endsWith(rig, "can go");
+    },
+  },
+  slow: {
+    async "one of two targets is late"(rig) {
+      await rig.import("x.zip");
+      rig.places.b.fault = "away";
+      await endsWith(rig, "too_few_copies");
+      rig.places.b.fault = null;
+      await endsWith(rig, "can go");
+    },
+    async "the restore point is late, or not yet on a cartridge"(rig) {
+      await rig.import("x.tgz");
+      await rig.copy();
+      await says(rig, "restore_point");
+      const unsaved = await importEvidence(await rig.archive());
+      const [{ neededFor }] = importStatuses(unsaved, { hasAllCopies: true, newestPoint: rig.now });
+      assert.equal(neededFor, "tape_save");
+    },
+  },
+  host: {
+    async "a repeat is killed"(rig) {
+      await rig.import("x.tgz");
+      await endsWith(rig, "can go");
+      repack(rig, "echo new >src/d");
+      rig.before(/^rename/, () => Promise.reject(KILLED));
+      await assert.rejects(rig.import("x.tgz"));
+      rig.disk.crash();
+      await endsWith(rig, "unfinished");
+      assert.deepEqual(await rig.import("x.tgz"), []);
+      await endsWith(rig, "can go");
+    },
+    ...each(["x.tar", "x.zip"], "version 0.3 has made the record", async (rig, source) => {
+      await rig.import(source);
+      const traits = source === "x.tar" ? "10240 1.000000000" : "";
+      await rewrite(
+        rig,
+        () => ({ account: undefined, holds: { sample: [["a", traits]], leftOut: [] } }),
+      );
+      await endsWith(rig, source === "x.tar" ? "can go" : "repeat");
+      assert.equal(await rig.needsAfterRepeat(source), "can go");
+    }),
+  },
+  advice: {
+    ...each(["x.tgz", "x.zip"], "a sound copy replaces a damaged one", async (rig, source) => {
+      rig.sh(`cp ${source} sound; ${ROT} ${source}`);
+      for (const _ of [1, 2]) assert.match(`${await rig.import(source)}`, /damaged/);
+      await endsWith(rig, "problems");
+      rig.sh(`mv sound ${source}`);
+      assert.deepEqual([await rig.import(source), rig.text("in/a")], [[], "text of a\n"]);
+      await endsWith(rig, "can go");
+    }),
+    async "the import is repeated when the files that it found have copies"(rig) {
+      for (const source of ["x.tgz", "x.zip"]) await rig.import(source);
+      await endsWith(rig, "can go", "uncompared");
+      assert.equal(await rig.needsAfterRepeat("x.zip"), "can go, can go");
+    },
+  },
+});
