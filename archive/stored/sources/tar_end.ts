@@ -5,6 +5,10 @@ import { DamageError } from "../../base/errors.ts";
 
 const PIXZ_MAGIC = Uint8Array.fromHex("a64c322ed614aedb"), OFFSET_BYTES = 8;
 
+/** For a tar file that ends where a header is due. Nothing tells whether members are missing. */
+export const lacksEnd = (at: number): DamageError =>
+  new DamageError(`it has no end mark at byte ${at}: it is cut off, or its maker wrote none`);
+
 /** pixz lists each member's name and offset, and last an empty name. Returns whether the bytes do. */
 function* pixzIndex(): Generator<void, boolean, number> {
   for (const byte of PIXZ_MAGIC) if ((yield) !== byte) return false;

@@ -92,7 +92,8 @@ function numberOf(block: Uint8Array, [at, length]: Field): number {
   return value;
 }
 
-const decimal = (text: string | undefined): number => /^\d{1,16}$/.test(text ?? "") ? +text! : NaN;
+const decimal = (text: string | undefined): number =>
+  /^0*\d{1,16}$/.test(text ?? "") ? +text! : NaN;
 const isCount = (n: number): boolean => Number.isSafeInteger(n) && n >= 0;
 
 /** Old programs summed signed bytes. */

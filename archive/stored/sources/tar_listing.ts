@@ -24,7 +24,7 @@ import { escaped, Tables, unescaped } from "../../base/tables.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
 import { timeText } from "./directory.ts";
-import { requireEnd } from "./tar_end.ts";
+import { lacksEnd, requireEnd } from "./tar_end.ts";
 import { isTar, readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
 
 /** A tar file that is open. `path` and `identity` are those of its members' locations. */
@@ -46,6 +46,7 @@ function readerOf(tar: TarFile): ReadTar {
     if (offset < from || offset + length > from + window.length) {
       const bytes = new Uint8Array(Math.max(length, WINDOW_BYTES));
       [from, window] = [offset, bytes.subarray(0, await tar.read(bytes, offset))];
+      if (window.length === 0 && length === TAR_BLOCK) throw lacksEnd(tar.size);
       if (window.length < length) throw new DamageError(`it is cut off at byte ${tar.size}`);
     }
     return window.subarray(offset - from, offset - from + length);

@@ -23,7 +23,7 @@ import {
   type Packed,
   type StreamOptions,
 } from "./packed.ts";
-import { requireEnd } from "./tar_end.ts";
+import { lacksEnd, requireEnd } from "./tar_end.ts";
 import { entryOf } from "./tar_entries.ts";
 import { isTar, type TarHeader } from "./tar_headers.ts";
 import { IncrementalDumpError, membersOf, noTarFile } from "./tar_listing.ts";
@@ -83,6 +83,7 @@ class Input implements AsyncIterator<Uint8Array>, AsyncDisposable {
 async function readAt(bytes: Bytes, offset: number, length: number): Promise<Uint8Array> {
   if (offset < bytes.position) throw new FsError(EINVAL, "its data has gone by");
   await bytes.pass(offset - bytes.position, () => {});
+  if (length === TAR_BLOCK && await bytes.isAtEnd()) throw lacksEnd(offset);
   return (await bytes.take(length)).slice();
 }
 

@@ -29,6 +29,7 @@ const OPTIONS = {
 const MOST_GAP_BYTES = 24;
 /** How the program of a self-extracting file begins: on Windows, on Linux, or as a script. */
 const PROGRAM = /^(4d5a|7f454c46|2321)/;
+const MEMBER = /^504b0304/;
 const LACKS_END = "the zip file lacks its end: it may be cut off";
 const REFUSALS = new Map([
   [zip.ERR_EOCDR_NOT_FOUND, LACKS_END],
@@ -58,8 +59,8 @@ class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
     return bytes.length === 0 ? bytes : bytes.subarray(0, await this.file.read(bytes, offset));
   }
 
-  async isProgram(): Promise<boolean> {
-    return PROGRAM.test((await this.readUint8Array(0, 4)).toHex());
+  async beginsWith(magic: RegExp): Promise<boolean> {
+    return magic.test((await this.readUint8Array(0, 4)).toHex());
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -137,11 +138,13 @@ export class ZipFile implements Packed {
     const gap = tables.one<{ last: number; start: number }>(
       `SELECT * FROM (SELECT lag(end, 1, ?) OVER (ORDER BY start) AS last, start FROM spans)
         WHERE start - last > ${MOST_GAP_BYTES} LIMIT 1`,
-      await file.isProgram() ? null : 0,
+      await file.beginsWith(PROGRAM) ? null : 0,
     );
     const hasMore = reader.appendedData!.some(Boolean);
     // The end that was found is that of a zip file which is stored in this one.
-    if (gap?.last === 0 && hasMore) throw new FsError(EINVAL, `${this.name}: ${LACKS_END}`);
+    if (gap?.last === 0 && hasMore && await file.beginsWith(MEMBER)) {
+      throw new FsError(EINVAL, `${this.name}: ${LACKS_END}`);
+    }
     if (gap) {
       return `bytes ${gap.last} to ${gap.start} belong to no member that its directory lists`;
     }

@@ -49,7 +49,7 @@ export class ChecksumTable {
   constructor(private readonly tables: Tables, private readonly listing: SourceListing) {
     tables.define(`CREATE TABLE checksums(
       id INTEGER PRIMARY KEY, path TEXT, algorithm, digits, isTaken DEFAULT 0, UNIQUE(path, algorithm));
-      CREATE TABLE spellings(other TEXT PRIMARY KEY, path) WITHOUT ROWID`);
+      CREATE TABLE spellings(other TEXT, path TEXT, PRIMARY KEY(other, path)) WITHOUT ROWID`);
   }
 
   get isEmpty(): boolean {
@@ -119,12 +119,9 @@ export class ChecksumTable {
     const path = resolved(await spellingOf(written, where, exists));
     const meant = isManifest ? await this.#decoded(path) : path;
     // Which spelling a pipe has shows only when its member comes by.
-    for (
-      const other of this.listing.isPipe ? [path, ...otherSpellingsOf(written).map(resolved)] : []
-    ) {
-      if (other !== meant) {
-        this.tables.run("REPLACE INTO spellings VALUES(?, ?)", escaped(other), escaped(meant));
-      }
+    const others = this.listing.isPipe ? [path, ...otherSpellingsOf(written).map(resolved)] : [];
+    for (const other of others.filter((other) => other !== meant)) {
+      this.tables.run("REPLACE INTO spellings VALUES(?, ?)", escaped(other), escaped(meant));
     }
     return meant;
   }
@@ -195,11 +192,12 @@ export class ChecksumTable {
   /** The checksums of a path that the source has. */
   take(path: string): Checksums | undefined {
     if (this.#isEmpty) return undefined;
-    const sql = "UPDATE checksums SET isTaken = 1 WHERE path = ? RETURNING algorithm, digits";
-    const rows = this.tables.all<Row>(sql, escaped(path));
-    const listedAs = "SELECT path FROM spellings WHERE other = ?";
-    const other = rows.length === 0 && this.tables.one<Row>(listedAs, escaped(path));
-    if (other) rows.push(...this.tables.all<Row>(sql, other.path));
+    // Another spelling counts only for the algorithms by which the exact one is not listed.
+    const sql = `UPDATE checksums SET isTaken = 1
+      WHERE path IN (SELECT ? UNION ALL SELECT path FROM spellings WHERE other = ?)
+        AND (path = ? OR algorithm NOT IN (SELECT algorithm FROM checksums WHERE path = ?))
+      RETURNING algorithm, digits`;
+    const key = escaped(path), rows = this.tables.all<Row>(sql, key, key, key, key);
     const pairs = rows.map(({ algorithm, digits }) => [algorithm, digits]).sort();
     return rows.length === 0 ? undefined : Object.fromEntries(pairs);
   }

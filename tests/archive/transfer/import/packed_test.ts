@@ -129,6 +129,9 @@ Deno.test("what cannot come in is refused by its cause, and is not called damage
     [`${SEVEN} -mx1 -psecret -mem=AES256 x.zip f`]: /f: it needs a password/,
     [`${SEVEN} -mx1 -t7z x.zip f`]: /7z files are not supported/,
     "zip -q0 -s 64k x.zip f": /split zip file/,
+    "head -c -1024 <(tar c -b 1 f) | gzip >x.zip": /no end mark/,
+    "(echo a text of more than two dozen bytes; cat z.zip; echo more) >x.zip":
+      /belong to no member/,
     "gzip <f >x.zip": /holds no tar file/,
     "gzip <z.zip >x.zip": /not compressed again/,
     "split -l 500 f part; zstd -q --train part* -o words; zstd -D words <t.tar >x.zip":
