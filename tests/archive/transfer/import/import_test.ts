@@ -34,7 +34,9 @@ async function imported(...options: Parameters<typeof ImportRig.begin>): Promise
 
 const linesWith = (text: string, word: string) => text.split("\n").filter((l) => l.includes(word));
 const originsOn = ({ disk }: ImportRig) =>
-  [...disk.tree()].filter(([, { xattrs }]) => xattrs.keys().some((n) => /origin|10218|173/.test(n)))
+  [...disk.tree()].filter(([, { xattrs }]) =>
+    xattrs.keys().some((n) => /origin|\.(1095910218|173)\./.test(n))
+  )
     .map(([path]) => path);
 
 Deno.test("a tree is copied from its source past the data device, and then needs it no more", async () => {
