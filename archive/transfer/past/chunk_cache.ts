@@ -9,7 +9,7 @@ import type { Spool, SpoolFile } from "../../base/env.ts";
 import type { ChunkPiece } from "../../stored/pack/chunks.ts";
 import { Shared } from "./shared.ts";
 
-/** A larger piece goes to the spool. Only an archive of format 1 has such. */
+/** A larger piece goes to the spool. It is of format 1, or its table is damaged. */
 const LARGEST_IN_MEMORY = 8 << 20;
 const MEMORY_BYTES = 96 << 20, SPOOL_BYTES = 8 * 2 ** 30;
 /** What an entry counts for at least. It bounds their number. */
@@ -18,7 +18,9 @@ const LEAST_BYTES = 16 << 10;
 const MOST_AHEAD = 6;
 
 /** Reads from one copy after another, and calls `take` with each until that returns. */
-export type Fetch = (take: (data: AsyncIterable<Uint8Array>) => Promise<void>) => Promise<void>;
+export type Fetch = (
+  take: (data: AsyncIterable<Uint8Array> | Iterable<Uint8Array>) => Promise<void>,
+) => Promise<void>;
 
 /** Gets a chunk's data, without holes. Returns whether it has read the last byte. */
 export type UseData = (data: SpoolFile) => Promise<boolean>;

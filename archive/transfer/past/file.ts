@@ -12,19 +12,20 @@ import type { TreeFile } from "../../../fs/io/read_only_tree.ts";
 import type { SpoolFile } from "../../base/env.ts";
 import { isColdFailure, survivable } from "../../base/errors.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
-import type { Chunk, ChunkPiece } from "../../stored/pack/chunks.ts";
+import { type Chunk, type ChunkPiece, chunksOf } from "../../stored/pack/chunks.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { clipped } from "../../stored/pack/sparse_map.ts";
+import { type ChunkUser, type PieceLayout, readChunks } from "../read/chunk_reader.ts";
 import { RefusalError } from "../read/refusals.ts";
 import { isChanging, newestStamp } from "../../stored/state/stamp.ts";
 import type { ChunkCache, Fetch } from "./chunk_cache.ts";
-import type { CopyReader, Reading } from "./copy_reader.ts";
+import type { Reading, ReadTurns } from "./read_turns.ts";
 import type { NamedPoint } from "./view.ts";
 import type { Views } from "./views.ts";
 
 export interface FileParts {
   readonly views: Views;
-  readonly reader: CopyReader;
+  readonly turns: ReadTurns;
   readonly cache: ChunkCache;
   /** Adds the file's path to the line. */
   readonly log: (kind: "warning" | "error", message: string) => void;
@@ -34,9 +35,16 @@ export interface FileParts {
 /** A piece as the targets have it now. */
 interface Layout {
   readonly piece: Piece;
-  /** They cover the piece. One without a table is a single chunk. */
+  readonly known: PieceLayout;
+  /** They cover the piece. One without a readable table is a single chunk. */
   readonly chunks: readonly Chunk[];
 }
+
+const NO_CHUNKS: ChunkUser = {
+  choose: () => Promise.resolve([]),
+  onData() {},
+  take: () => Promise.resolve(),
+};
 
 const LAYOUTS_KEPT = 4;
 /** Behind so many bytes that were read in order, so many chunks are fetched ahead. */
@@ -90,7 +98,7 @@ export class PastFile implements TreeFile {
     const file = new PastFile(parts, point, record, reading);
     await file.#attempt(async ([first]) => {
       if (first !== undefined) {
-        await parts.reader.requireCopy(record.ino, await file.#locate(first));
+        await parts.turns.requireCopy(record.ino, await file.#locate(first));
       }
     });
     return file;
@@ -162,9 +170,17 @@ export class PastFile implements TreeFile {
     }
   }
 
-  #fetchOf({ piece }: Layout, chunk: ChunkPiece): Fetch {
+  #fetchOf({ piece, known }: Layout, chunk: ChunkPiece): Fetch {
+    const { turns, views: { env: { hashers } } } = this.parts;
     return (take) =>
-      this.parts.reader.read(this.reading, piece, (by) => by.fetchChunk(piece, chunk, take), chunk);
+      turns.read(this.reading, piece, async (fetcher) => {
+        if (known.sums === undefined) return await fetcher.fetch(piece, ({ data }) => take(data));
+        await readChunks(fetcher, hashers, piece, {
+          choose: (all) => Promise.resolve(all.filter((one) => one.piece.offset === chunk.offset)),
+          onData() {},
+          take: (_, data) => take([data.subarray(0, chunk.length)]),
+        }, known);
+      }, chunk);
   }
 
   #layoutOf(piece: Piece): Promise<Layout> {
@@ -177,8 +193,16 @@ export class PastFile implements TreeFile {
   }
 
   async #readLayout(stamped: Piece): Promise<Layout> {
-    const piece = await this.#locate(stamped), { reader } = this.parts;
-    return { piece, chunks: await reader.read(this.reading, piece, (by) => by.chunksOf(piece)) };
+    const piece = await this.#locate(stamped), { turns, views: { env: { hashers } } } = this.parts;
+    return await turns.read(this.reading, piece, async (fetcher) => {
+      const known: PieceLayout = {};
+      // A piece of one chunk needs no table: its own checksum is that chunk's.
+      if (piece.length > (piece.table?.chunkBytes ?? Infinity)) {
+        await readChunks(fetcher, hashers, piece, NO_CHUNKS, known);
+      }
+      const whole = { piece, ranges: known.ranges ?? await fetcher.rangesOf(piece) };
+      return { piece, known, chunks: known.sums ? chunksOf(whole, known.sums) : [whole] };
+    });
   }
 
   #locate(stamped: Piece): Promise<Piece> {

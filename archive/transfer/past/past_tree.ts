@@ -24,7 +24,7 @@ import type { Allowances } from "../read/allowances.ts";
 import { type RefusalError, RefusalLog } from "../read/refusals.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import { ChunkCache } from "./chunk_cache.ts";
-import { type Allowed, CopyReader } from "./copy_reader.ts";
+import { type Allowed, ReadTurns } from "./read_turns.ts";
 import { ownPieces, PastFile } from "./file.ts";
 import { LATEST_NODE, NodeNumbers, ROOT_NODE } from "./nodes.ts";
 import type { NamedPoint, View } from "./view.ts";
@@ -65,7 +65,7 @@ const directoryEntry = (name: string, node: number): TreeEntry => ({ name, node,
 
 export class PastTree implements ReadOnlyTree, Disposable {
   readonly #nodes = new NodeNumbers();
-  readonly #reader: CopyReader;
+  readonly #turns: ReadTurns;
   readonly #cache: ChunkCache;
   readonly #refusals: RefusalLog;
   readonly #openedAt: number;
@@ -75,7 +75,7 @@ export class PastTree implements ReadOnlyTree, Disposable {
 
   private constructor(private readonly views: Views, options: PastOptions) {
     const { env } = views;
-    this.#reader = new CopyReader(views, options, options.allowances);
+    this.#turns = new ReadTurns(views, options, options.allowances);
     this.#refusals = new RefusalLog(env);
     this.#cache = new ChunkCache({ create: () => views.env.spool.create() });
     this.#openedAt = env.clock.now();
@@ -190,7 +190,7 @@ export class PastTree implements ReadOnlyTree, Disposable {
       this.#log(`${kind}: ${this.#pathOf(point, record)}: ${message}`);
     const parts = {
       views: this.views,
-      reader: this.#reader,
+      turns: this.#turns,
       cache: this.#cache,
       log,
       logRefusal: (refusal: RefusalError) =>

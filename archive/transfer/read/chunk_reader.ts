@@ -33,41 +33,50 @@ export interface ChunkUser {
   take(chunk: Chunk, data: Uint8Array): Promise<void>;
 }
 
+/** What was read and checked of a piece's table and map of holes. They are the same in all copies. */
+export interface PieceLayout {
+  sums?: readonly string[];
+  ranges?: readonly Range[];
+}
+
 /**
  * A spoilt chunk does not keep the others of its copy from being used, so copies that are bad in
  * different chunks give a whole piece. Fails as `Fetcher.fetch` does. Returns false, having read no
- * chunk, if no copy has the table any more.
+ * chunk, if no copy has the table any more: `Fetcher.fetch` may still get the piece as a whole. A caller
+ * that comes back for further chunks passes the same `known` each time.
  */
 export async function readChunks(
   fetcher: Fetcher,
   hashers: Hashers,
   piece: Piece,
   user: ChunkUser,
+  known: PieceLayout = {},
 ): Promise<boolean> {
-  let sums: string[] | null = null, tablesRead = 0;
-  const readCopy = async (found: PieceCopy) => {
-    // The table lies before the map, and a tape reads forward.
-    if (sums === null) tablesRead++;
-    sums ??= await readTable(found);
-    const ranges = await readRanges(found), chunks = chunksOf({ piece: found.piece, ranges }, sums);
-    await readFromCopy(
-      found,
-      await user.choose(chunks, ranges, isAtHand(found.target)),
-      hashers,
-      user,
-    );
-  };
-  const read = () => fetcher.fromCopies(piece, readCopy, readSpan, true);
-  try {
-    await read();
-  } catch (e) {
-    if (!(e instanceof DamageError)) throw e;
-    if (sums === null) return false;
-    if (tablesRead === 1) throw e;
-    // The copies that were passed over for their table may have the chunks that are still missing.
-    await read();
+  const partsKnown = () => Object.keys(known).length;
+  for (;;) {
+    let knownAfterFirstCopy: number | undefined;
+    const readCopy = async (found: PieceCopy) => {
+      try {
+        // The table lies before the map, and a tape reads forward.
+        known.sums ??= await readTable(found);
+        known.ranges ??= await readRanges(found);
+      } finally {
+        knownAfterFirstCopy ??= partsKnown();
+      }
+      const { sums, ranges } = known, chunks = chunksOf({ piece: found.piece, ranges }, sums);
+      const chosen = await user.choose(chunks, ranges, isAtHand(found.target));
+      await readFromCopy(found, chosen, hashers, user);
+    };
+    try {
+      await fetcher.fromCopies(piece, readCopy, readSpan, true);
+      return true;
+    } catch (e) {
+      if (!(e instanceof DamageError)) throw e;
+      if (known.sums === undefined) return false;
+      // Copies that were passed over for their table or map may have the chunks that are still missing.
+      if ((knownAfterFirstCopy ?? Infinity) >= partsKnown()) throw e;
+    }
   }
-  return true;
 }
 
 /** The bytes of the pack from a piece's table to the end of its data. */

@@ -20,7 +20,7 @@ import type { CopyLocation } from "../../stored/copies/listing.ts";
 import { contentsOf, memberOf, movedTo, stemOf } from "../../stored/pack/editions.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { dataOf, dataSpan, type Fetched, type PieceCopy, readRanges, readTable } from "./piece.ts";
-import { type Chunk, type ChunkPiece, chunksOf, tableRange } from "../../stored/pack/chunks.ts";
+import { chunksOf, tableRange } from "../../stored/pack/chunks.ts";
 
 /** What is known of packs: from the volume's records, or from the catalog. */
 export interface KnownCopies {
@@ -87,12 +87,16 @@ export class Fetcher {
   }
 
   async *#chunkByChunk(piece: Piece, ranges: readonly Range[]): AsyncIterable<Uint8Array> {
-    for (const { piece: chunk } of await this.chunksOf(piece, ranges)) {
-      yield await this.fetchChunk(
-        piece,
-        chunk,
-        (data) => filledFrom(data, new Uint8Array(chunk.length)),
-      );
+    // A piece of one chunk needs no table: its own checksum is that chunk's.
+    const sums = piece.length > piece.table!.chunkBytes &&
+      await this.fromCopies(piece, readTable, tableRange);
+    for (const { piece: chunk } of sums ? chunksOf({ piece, ranges }, sums) : [{ piece }]) {
+      const within = ({ at }: Piece) => ({ ...chunk, at: at + chunk.at - piece.at });
+      const read = (found: PieceCopy) => {
+        const data = dataOf({ ...found, piece: within(found.piece) }, this.env.hashers);
+        return filledFrom(data, new Uint8Array(chunk.length));
+      };
+      yield await this.fromCopies(piece, read, (found) => dataSpan(within(found)), true);
     }
   }
 
@@ -100,23 +104,6 @@ export class Fetcher {
   async rangesOf(piece: Piece): Promise<readonly Range[]> {
     if (piece.map === undefined) return [{ offset: 0, length: piece.length }];
     return piece.length === 0 ? [] : await this.fromCopies(piece, readRanges);
-  }
-
-  /** They cover the piece. It reads the table first, since that lies before the map on a tape. */
-  async chunksOf(piece: Piece, ranges?: readonly Range[]): Promise<Chunk[]> {
-    // A piece of one chunk needs no table: its own checksum is that chunk's.
-    const needsTable = piece.length > (piece.table?.chunkBytes ?? Infinity);
-    const sums = needsTable && await this.fromCopies(piece, readTable, tableRange);
-    const mapped = { piece, ranges: ranges ?? await this.rangesOf(piece) };
-    return sums ? chunksOf(mapped, sums) : [mapped];
-  }
-
-  /** As `fetch`, of the data of one of those. */
-  fetchChunk<T>(piece: Piece, chunk: ChunkPiece, use: (data: Fetched["data"]) => Promise<T>) {
-    const within = ({ at }: Piece) => ({ ...chunk, at: at + chunk.at - piece.at });
-    const read = (found: PieceCopy) =>
-      use(dataOf({ ...found, piece: within(found.piece) }, this.env.hashers));
-    return this.fromCopies(piece, read, (found) => dataSpan(within(found)), true);
   }
 
   /**

@@ -18,9 +18,13 @@ import { ModelPlace } from "../../model/target.ts";
 const CHUNK = 2 * BLOCK, SIZE = 4 * CHUNK + 100;
 
 /** The offline file `f`, in one pack on `a` and `b`. */
-async function released() {
+async function released({ isSparse = false } = {}) {
   const rig = await Rig.make(["a", "b", "c"], { chunkBytes: CHUNK, rules: [rule("", ["a", "b"])] });
   const file = rig.file("f", SIZE);
+  if (isSparse) {
+    rig.disk.edit(file.ino).blocks.delete(3);
+    file.data.fill(0, 3 * BLOCK, 4 * BLOCK);
+  }
   rig.file("waste", SIZE);
   await rig.once();
   await rig.release();
@@ -44,6 +48,10 @@ const DAMAGE: Record<string, (one: Case) => unknown> = {
   "one has lost its table, and the other a chunk": ({ a, key, piece, rot }) => {
     a.spoil(key, tableRange(piece).offset);
     rot("b", 3);
+  },
+  "both have lost their table, and the first a chunk too": ({ a, b, key, piece, rot }) => {
+    for (const place of [a, b]) place.spoil(key, tableRange(piece).offset + 70);
+    rot("a", 2);
   },
   async "both have rotted in one chunk, and a surplus pack has the file"({ rig, file, a, b, key }) {
     const copies = [a, b].map((place) => place.objects.get(key)!);
@@ -154,6 +162,25 @@ for (const [reader, read] of Object.entries(READERS)) {
     assert.equal(await read(one), null);
   });
 }
+
+Deno.test("a sparse file is read whichever copies have lost its table, its map or a chunk", async () => {
+  const harms = [["table", "map"], ["map", "table"], ["table map", "table"], ["map", "table data"]];
+  for (const read of [READERS.stage, READERS["the past"]]) {
+    for (const harm of harms) {
+      const one = await released({ isSparse: true }), { piece, key } = one;
+      const at: Record<string, number> = {
+        table: tableRange(piece).offset,
+        map: piece.at - piece.map!.length,
+        data: piece.at,
+      };
+      for (const [i, place] of [one.a, one.b].entries()) {
+        for (const part of harm[i].split(" ")) place.spoil(key, at[part]);
+      }
+      const bytes = await read(one);
+      assert.ok(bytes !== null && Buffer.compare(bytes, one.file.data) === 0, `${harm}`);
+    }
+  }
+});
 
 Deno.test("a restored file gets a rotted chunk from the version that it shares others with", async () => {
   const { rig, file, a, b } = await released();

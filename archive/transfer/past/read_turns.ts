@@ -1,5 +1,5 @@
 /**
- * Reads from the copies of packs for many users at once, who take turns at each target.
+ * Who may read from which target, and when: users take turns at each. The reading is that of read/.
  *
  * Invariants:
  * - Unless the administrator has allowed it, no user reads from tape or orders a thaw: one `grep -r`
@@ -36,7 +36,7 @@ const rangeOf = ({ offset, bytes }: ChunkPiece) => ({ offset, length: bytes });
 /** Of each target. One of them is kept for a user who has no other; so on tape each user has one. */
 const SLOTS = 6, TAPE_SLOTS = 2;
 
-export class CopyReader {
+export class ReadTurns {
   readonly #slots = new WeakMap<Target, FairSlots>();
   readonly #copies: ListedCopies;
   readonly #prepaid: Prepaid;
