@@ -27,7 +27,10 @@ export interface ReadOptions {
 export interface Media {
   /** The barcode of the cartridge that has the object. */
   mediumOf(key: string): Promise<string>;
-  /** Moves all objects of a cartridge onto others of the target, and tells how much that is. */
+  /**
+   * Moves all objects of a cartridge onto others of the target, and tells how much that is. It fails
+   * unless nothing needs the cartridge afterwards.
+   */
   drain(barcode: string, options: { dryRun: boolean }): Promise<{ objects: number; bytes: number }>;
 }
 

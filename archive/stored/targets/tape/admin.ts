@@ -10,6 +10,7 @@ import { newId } from "../../../base/env.ts";
 import { DamageError } from "../../../base/errors.ts";
 import { isSameBarcode, matching } from "./barcodes.ts";
 import type { Lease } from "./drives.ts";
+import { ClosedCartridge, type EmptyCartridge, requireNoPacks } from "./empty_cartridge.ts";
 import { AbsentCartridge, command, type Element, TapeError, UnfitCartridge } from "./hardware.ts";
 import { type Head, isBarcode } from "./layout.ts";
 import { freeIn, Library } from "./loader.ts";
@@ -18,7 +19,7 @@ import { collectManifests, salvage, unreadableText } from "./salvage.ts";
 import { cartridgePart } from "./set_aside.ts";
 import { describe, type Shelf } from "./shelf.ts";
 import { isScratch, type Tape, TapeDamage } from "./tape.ts";
-import { NoCartridge, type Writer } from "./writer.ts";
+import type { Writer } from "./writer.ts";
 
 export interface Deed {
   readonly barcode: string;
@@ -226,42 +227,33 @@ export class TapeAdmin {
     });
   }
 
-  #requireNoPacks(barcode: string): void {
-    const { objects } = this.shelf.records.amountOn(barcode);
-    if (objects > 0) throw new TapeError(`it has packs (${objects}): drain it first`);
-  }
-
   async #reuse(barcode: string): Promise<Outcome> {
-    const { shelf, writer } = this, { records } = shelf;
-    this.#requireNoPacks(barcode);
+    const { shelf, writer } = this, { state } = shelf.known(barcode);
+    requireNoPacks(shelf, barcode);
+    shelf.requireInService(barcode);
     if (this.dryRun) return ["done", "would be erased and labelled"];
     return await writer.alone(async () => {
-      records.change(() => records.update(barcode, { state: "closed" }));
-      // A rebuild has to learn elsewhere that it is free, and to find the catalog there.
-      const isSaved = await writer.save().then(() => true, (e: unknown) => {
-        if (!(e instanceof NoCartridge)) throw e;
-        return false;
+      const closed = await ClosedCartridge.close(shelf, barcode, { mustRead: true });
+      const empty = await closed.proveEmpty(writer).catch((e: unknown) => {
+        // It may be the only one with room.
+        if (!shelf.known(barcode).trouble) {
+          shelf.records.change(() => shelf.records.update(barcode, { state }));
+        }
+        throw e;
       });
-      const outcome = await this.#relabel(barcode);
-      if (!isSaved) await writer.save();
-      return outcome;
+      await this.#erase(empty);
+      if (empty.isCheckpointDue) await writer.save();
+      return ["done", "labelled"];
     });
   }
 
-  async #relabel(barcode: string): Promise<Outcome> {
+  async #erase({ barcode }: EmptyCartridge): Promise<void> {
     const { shelf } = this;
-    shelf.requireInService(barcode);
-    // It may have packs of which the records have not heard.
-    await salvage(shelf, barcode).catch((e: unknown) => {
-      if (!(e instanceof TapeDamage)) throw e;
-    });
-    shelf.records.update(barcode, { state: "closed" });
     await this.#writeLabel(barcode, async (lease) => {
       if (!isScratch(lease.tape.label)) await shelf.requireOwn(lease, barcode);
-      this.#requireNoPacks(barcode);
+      requireNoPacks(shelf, barcode);
       return true;
     });
-    return ["done", "labelled"];
   }
 
   // ---- moving ----

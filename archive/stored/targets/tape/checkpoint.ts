@@ -122,11 +122,11 @@ export function takeOver(records: Records, head: Head): string[] {
   records.run("DELETE FROM arriving WHERE serial <= ?", head.serial);
   records.set("checkpoint", head.serial);
   records.set("saved", { cartridge: null, upTo: isUnsaved ? lastStale : records.lastHeld() });
-  for (const { barcode } of records.cartridges("value ->> 'isUnseen'")) {
-    // One without packs may have been labelled anew and filled since.
-    if (records.amountOn(barcode).objects === 0) {
-      records.update(barcode, { isUnread: true });
-    }
+  for (const { barcode, state } of records.cartridges("value ->> 'isUnseen'")) {
+    if (records.amountOn(barcode).objects > 0) continue;
+    // One without packs was drained and forgotten, or may have been labelled anew and filled since.
+    if (state === "closed" && !taken.has(barcode)) records.forget(barcode);
+    else records.update(barcode, { isUnread: true });
   }
   return lacking;
 }

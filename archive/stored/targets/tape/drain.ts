@@ -7,6 +7,7 @@
 
 import type { SpoolFile } from "../../../base/env.ts";
 import { DamageError } from "../../../base/errors.ts";
+import { ClosedCartridge, type EmptyCartridge } from "./empty_cartridge.ts";
 import { command, TapeError } from "./hardware.ts";
 import type { Place } from "./records.ts";
 import type { Shelf } from "./shelf.ts";
@@ -42,9 +43,13 @@ function spoolPack(shelf: Shelf, place: Place, file: SpoolFile): Promise<void> {
   });
 }
 
-export async function drain(shelf: Shelf, writer: Writer, barcode: string): Promise<void> {
+export async function drain(
+  shelf: Shelf,
+  writer: Writer,
+  barcode: string,
+): Promise<EmptyCartridge> {
   const { records, env: { spool } } = shelf, damaged: string[] = [];
-  await writer.alone(() => records.change(() => records.update(barcode, { state: "closed" })));
+  const closed = await writer.alone(() => ClosedCartridge.close(shelf, barcode));
   const isThere = ({ key, serial }: Place) => records.placeOf(key)?.serial === serial;
   for (const batch of batchesOf(records.packsOn(barcode), () => spool.freeBytes())) {
     using open = new DisposableStack();
@@ -61,11 +66,13 @@ export async function drain(shelf: Shelf, writer: Writer, barcode: string): Prom
       await writer.alone(() => writer.movePack(place, source));
     }
   }
+  if (damaged.length === 0) {
+    const empty = await writer.alone(() => closed.proveEmpty(writer));
+    shelf.note(barcode, { trouble: null, mistakenAt: null, lostFrom: null });
+    return empty;
+  }
   // The newest catalog may be on it too.
   await writer.alone(() => writer.save());
-  if (damaged.length === 0) {
-    return shelf.note(barcode, { trouble: null, mistakenAt: null, lostFrom: null });
-  }
   // What can be read of a damaged pack may be the only copy of its files.
   const advice = "`scoutfs archive verify` makes them anew from other copies; " +
     `if it finds no file without one, run ${command(`forget ${barcode}`)}`;

@@ -42,6 +42,13 @@ export class MissingEnd extends DeviceError {
   }
 }
 
+/** The drive lacks the key of what it was to read. Another may have it, and nothing is damaged. */
+export class MissingKey extends DeviceError {
+  constructor(message: string) {
+    super("medium", message);
+  }
+}
+
 /** The records say by now what is wrong with the cartridge, so another may be tried. */
 export class UnfitCartridge extends TapeError {}
 
@@ -54,6 +61,8 @@ export interface OpenDrive {
   readonly isProtected: boolean;
   /** No other host can move the tape. False: the drive does not know reservations. */
   readonly isReserved: boolean;
+  /** Lines for the log, about the modes in which the drive was found. */
+  readonly modeNotes: readonly string[];
   /** How many file marks lie before the position. Null: the drive does not tell. */
   fileNumber(): Promise<number | null>;
   rewind(): Promise<void>;

@@ -61,6 +61,7 @@ async function openWhenReady(
   const drive = host.drives[nr];
   for (let waited = 0; waited < CALIBRATION_MS; waited += READY_POLL_MS) {
     const open = await drive.open();
+    for (const line of open?.modeNotes ?? []) monitor.log(line);
     if (open !== null || !await drive.isLoading()) return open;
     if (waited === READY_MS) monitor.log(`waiting for ${drive.path}, which may be calibrating`);
     await clock.sleep(READY_POLL_MS);

@@ -1,6 +1,6 @@
 /** How drives and changers report a failure (SPC-4, "Sense data"), and whose fault it is. */
 
-import { DeviceError, MissingEnd, type Scope } from "./hardware.ts";
+import { DeviceError, MissingEnd, MissingKey, type Scope } from "./hardware.ts";
 
 export const KEY = {
   ...{ NO_SENSE: 0, RECOVERED_ERROR: 1, NOT_READY: 2, MEDIUM_ERROR: 3, HARDWARE_ERROR: 4 },
@@ -54,7 +54,7 @@ const BY_KEY: Record<number, readonly [Scope, string] | undefined> = {
   [KEY.ABORTED_COMMAND]: ["moment", "the command was aborted"],
 };
 
-const END_NOT_FOUND = 0x1403;
+const END_NOT_FOUND = 0x1403, SECURITY_ERROR = 0x74;
 
 /** By the code with its qualifier, or without. These go before the key. */
 const BY_CODE: Record<number, string | undefined> = {
@@ -62,13 +62,31 @@ const BY_CODE: Record<number, string | undefined> = {
   0x300c: "a WORM cartridge cannot be overwritten",
   0x30: "it does not support this kind of cartridge",
   0x53: "the cartridge does not load or eject",
-  0x74: "the cartridge is encrypted with a key that the drive lacks",
+  [SECURITY_ERROR]: "the cartridge is encrypted with a key that the drive lacks",
+};
+
+/** A mode of the drive is the cause, whichever cartridge it has. */
+const OF_MODES: Record<number, string | undefined> = {
+  0x1001: "its logical block protection is on",
+  0x2702: "its software write protection is on",
+  0x5a02: "it is in append-only mode",
+  0x7402: "it is set to read only encrypted data",
+  0x7407: "its settings for encryption cannot be used",
+  0x7461: "it cannot reach its key manager",
+  0x7462: "its key manager has failed",
+  0x746e: "its key manager has not answered",
+  0x746f: "its key manager has failed",
 };
 
 export function failureOf(path: string, verb: string, { key, code }: Sense): DeviceError {
-  const named = BY_CODE[code] ?? BY_CODE[code >> 8];
-  const [scope, text] = named ? ["medium", named] as const : BY_KEY[key] ?? ["drive", "it failed"];
+  const named = BY_CODE[code] ?? BY_CODE[code >> 8], mode = OF_MODES[code];
+  const [scope, text] = mode
+    ? ["drive", mode] as const
+    : named
+    ? ["medium", named] as const
+    : BY_KEY[key] ?? ["drive", "it failed"];
   const numbers = [key, code >> 8, code & 0xff].map((n) => n.toString(16).padStart(2, "0"));
   const message = `${path} cannot ${verb}: ${text} (sense ${numbers.join("/")})`;
+  if (!mode && code >> 8 === SECURITY_ERROR) return new MissingKey(message);
   return code === END_NOT_FOUND ? new MissingEnd(message) : new DeviceError(scope, message);
 }

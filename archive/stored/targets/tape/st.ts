@@ -23,6 +23,7 @@ import {
   type OpenDrive,
   TapeError,
 } from "./hardware.ts";
+import { blockProtectionFailure, PROTECTED_RECORD_BYTES, setModes, writeRefusal } from "./modes.ts";
 import { ask, readAlerts, type ScsiDevice, send } from "./scsi.ts";
 import { failureOf, isGood, KEY, type Sense } from "./sense.ts";
 import { MT, operate, StReader } from "./st_reader.ts";
@@ -128,6 +129,8 @@ export class StDrive implements Drive {
 class OpenSt implements OpenDrive {
   isProtected = false;
   isReserved = false;
+  modeNotes: string[] = [];
+  #writeRefusal: DeviceError | null = null;
   /** The drive has said that the tape is about to end. What is left is for file marks. */
   #isPastWarning = false;
 
@@ -161,7 +164,11 @@ class OpenSt implements OpenDrive {
     if (this.isReserved && this.call === callInThread) reserved.add(this);
     const modeSense = commandOf(OP.MODE_SENSE, 0, MODE_BYTES);
     const mode = await ask(this, "report its mode", modeSense, MODE_BYTES);
-    this.isProtected = mode !== null && (mode[2] & WRITE_PROTECTED) !== 0;
+    if (mode !== null && (mode[2] & WRITE_PROTECTED) !== 0) {
+      this.#writeRefusal = await writeRefusal(this);
+      this.isProtected = this.#writeRefusal === null;
+    }
+    this.modeNotes = await setModes(this);
     return true;
   }
 
@@ -193,6 +200,9 @@ class OpenSt implements OpenDrive {
     if (!isGood(sense)) throw failureOf(this.path, "read", sense);
     if (sense.isAtMark) return "mark";
     if (!sense.hasOtherLength) return into.length;
+    if (into.length - sense.residue === PROTECTED_RECORD_BYTES) {
+      throw blockProtectionFailure(this.path);
+    }
     return sense.residue > 0 ? into.length - sense.residue : Infinity;
   }
 
@@ -208,6 +218,7 @@ class OpenSt implements OpenDrive {
 
   /** Only these two answers mean that the tape is full, whatever other errors say of its end. */
   async #write(command: number[], from?: Uint8Array): Promise<void> {
+    if (this.#writeRefusal !== null) throw this.#writeRefusal;
     const sense = await send(this, "write", command, from && { from });
     if (sense.key === KEY.VOLUME_OVERFLOW) throw this.#full();
     if (!isGood(sense)) throw failureOf(this.path, "write", sense);

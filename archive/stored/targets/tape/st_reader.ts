@@ -10,6 +10,7 @@
 
 import { EIO, ENOMEM, EPERM, strerror } from "../../../../format/errno.ts";
 import { DeviceError, type OpenDrive, TapeError } from "./hardware.ts";
+import { blockProtectionFailure, PROTECTED_RECORD_BYTES } from "./modes.ts";
 import type { ScsiDevice } from "./scsi.ts";
 
 /** From sys/mtio.h, on 64-bit machines. */
@@ -26,6 +27,7 @@ const onlyRootWrites = (path: string): TapeError =>
 
 export class StReader implements OpenDrive {
   readonly isReserved = false;
+  readonly modeNotes = [];
 
   /** `close` closes the device. */
   constructor(private readonly device: ScsiDevice, readonly close: () => Promise<void>) {}
@@ -55,7 +57,14 @@ export class StReader implements OpenDrive {
 
   async read(into: Uint8Array): Promise<number | "mark"> {
     const { fd, call } = this.device, result = await call("read", [fd, into, into.length]);
-    return result === -ENOMEM ? Infinity : this.#checked("read", result) || "mark";
+    if (result !== -ENOMEM) return this.#checked("read", result) || "mark";
+    // The driver does not tell how long the record was, nor does it let this user see the drive's modes.
+    await this.spaceRecords(-1);
+    const longer = new Uint8Array(PROTECTED_RECORD_BYTES);
+    const length = await call("read", [fd, longer, longer.length]);
+    if (length === longer.length) throw blockProtectionFailure(this.device.path);
+    if (length !== -ENOMEM) this.#checked("read", length);
+    return Infinity;
   }
 
   write = (): Promise<never> => Promise.reject(onlyRootWrites(this.device.path));

@@ -13,7 +13,14 @@ import { ENOSPC } from "../../../../format/errno.ts";
 import { assert } from "../../../../fs/io/errors.ts";
 import { DamageError } from "../../../base/errors.ts";
 import type { Hashers } from "../../../base/hasher.ts";
-import { DeviceError, EndOfData, MissingEnd, type OpenDrive, TapeError } from "./hardware.ts";
+import {
+  DeviceError,
+  EndOfData,
+  MissingEnd,
+  MissingKey,
+  type OpenDrive,
+  TapeError,
+} from "./hardware.ts";
 import { decodeHead, FileSum, type Head, HEAD_BYTES, RECORD_BYTES, recordsOf } from "./layout.ts";
 
 export type Body = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
@@ -51,7 +58,7 @@ export class TapeDamage extends DamageError {
 const MOST_HEADS = 16;
 
 const isMediumFailure = (e: unknown): e is DeviceError =>
-  e instanceof DeviceError && e.scope === "medium";
+  e instanceof DeviceError && e.scope === "medium" && !(e instanceof MissingKey);
 const unreadable = (why: string): DeviceError => new DeviceError("medium", why);
 const ifUnreadable = <T>(value: T) => (e: unknown): T => {
   if (!isMediumFailure(e)) throw e;

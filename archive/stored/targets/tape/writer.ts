@@ -13,7 +13,15 @@ import { DAY_MS } from "../../../base/policy/units.ts";
 import type { Source } from "../../../base/target.ts";
 import { checkpointBody } from "./checkpoint.ts";
 import type { Lease, Want } from "./drives.ts";
-import { ageOf, command, DeviceError, TapeError, UnfitCartridge, waitForLock } from "./hardware.ts";
+import {
+  ageOf,
+  command,
+  DeviceError,
+  MissingKey,
+  TapeError,
+  UnfitCartridge,
+  waitForLock,
+} from "./hardware.ts";
 import type { Contents, Head } from "./layout.ts";
 import { manifestsDue } from "./manifests.ts";
 import type { Cartridge, Fault, Place } from "./records.ts";
@@ -255,6 +263,7 @@ export class Writer {
   #use(want: Want, work: (lease: Lease) => Promise<void>): Promise<void> {
     return this.shelf.use(want, (lease) =>
       work(lease).catch((e: unknown) => {
+        if (e instanceof MissingKey) throw e;
         const isSpot = e instanceof TapeDamage && e.kind === "spot";
         const mayBeOfCartridge = isSpot || (e instanceof DeviceError && e.scope === "medium");
         throw mayBeOfCartridge ? this.#counted(want.barcode, e) : e;

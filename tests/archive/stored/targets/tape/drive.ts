@@ -81,6 +81,7 @@ export const SILENCE = new Check(-1, 0, 0, 0, "silence");
 const VERBS: Record<number, string> = {
   ...{ 0x00: "ready?", 0x01: "rewind", 0x08: "read", 0x0a: "write", 0x16: "reserve" },
   ...{ 0x17: "release", 0x1a: "mode", 0x1b: "eject", 0x34: "position", 0x4d: "alerts" },
+  ...{ 0x55: "set a page", 0x5a: "page", 0xa2: "encryption" },
 };
 
 export function verbOf([op, flags, , , count]: Uint8Array): string {
@@ -102,6 +103,10 @@ function distanceOf(bytes: number): number {
   return Math.min(wraps, 2 - wraps) * LTO9.wrapSeek;
 }
 
+function modePage(length: number, ...head: number[]): Uint8Array {
+  return Uint8Array.from({ length }, (_, i) => head[i] ?? 0);
+}
+
 export class ModelDrive {
   cartridge: Cartridge | null = null;
   source: number | undefined;
@@ -119,6 +124,14 @@ export class ModelDrive {
   fault: (verb: string) => Check | null = () => null;
   /** Commands that it does not know, as emulators do not. */
   unknown: string[] = [];
+  /** Its mode pages, which outlast programs and cartridges. */
+  readonly pages = {
+    control: modePage(12, 0x0a, 10),
+    protection: modePage(32, 0x4a, 0xf0, 0, 28),
+    configuration: modePage(16, 0x10, 14),
+    extension: modePage(32, 0x50, 0x01, 0, 28),
+  };
+  encrypts = false;
   isReserved = false;
   at = 0;
   /** Null: it has none, nor does the library tell one. */
@@ -231,7 +244,9 @@ export class ModelDrive {
 
   #put(item: Uint8Array | "mark"): void {
     const cartridge = this.cartridge!, { items } = cartridge;
-    if (cartridge.isProtected) throw new Check(7, 0x2700);
+    if (this.#isProtected) throw new Check(7, 0x2700);
+    if (item !== "mark" && this.pages.protection[6] & 0x80) throw new Check(4, 0x1001);
+    if (this.pages.extension[5] >> 4 === 1 && this.at < items.length) throw new Check(7, 0x5a02);
     if (cartridge.isWorm && this.at < items.length) throw new Check(7, 0x300c);
     if (cartridge.failsWrites || this.isBroken) throw WRITE_ERROR;
     if (this.at < items.length) cartridge.overwrites++;
@@ -247,6 +262,8 @@ export class ModelDrive {
     library.uncharged(() => this.#put(item === "mark" ? item : item.slice()));
     const writing = this.#writing ??= { from, began: now, drained: now, records: 0 };
     const isPastWarning = this.#isFull();
+    const earlyBytes = (this.pages.extension[6] << 8 | this.pages.extension[7]) * 1e6;
+    const isWarnedEarly = this.at * RECORD_BYTES + earlyBytes >= this.cartridge!.capacity;
     if (item !== "mark") {
       writing.drained = Math.max(writing.drained, now) + item.length * library.scale / LTO9.rate;
       writing.records++;
@@ -254,6 +271,7 @@ export class ModelDrive {
       if (excessMs >= 100) await library.time.sleep(Math.floor(excessMs));
     }
     if (isPastWarning) throw new Check(0, 0x0002, AT_END);
+    if (isWarnedEarly) throw new Check(0, 0x0007, AT_END);
   }
 
   async #flush(): Promise<void> {
@@ -282,7 +300,34 @@ export class ModelDrive {
     await this.#pass(item.length * this.library.scale / LTO9.rate);
     into.set(item.subarray(0, into.length));
     if (this.garbles !== null) into[this.garbles] ^= 1;
-    if (item.length !== into.length) throw new Check(0, 0, OTHER_LENGTH, into.length - item.length);
+    const length = item.length + (this.pages.protection[6] & 0x40 ? 4 : 0);
+    if (length !== into.length) throw new Check(0, 0, OTHER_LENGTH, into.length - length);
+  }
+
+  get #isProtected(): boolean {
+    const { control, configuration } = this.pages;
+    return this.cartridge!.isProtected || (control[4] & 0x08 | configuration[10] & 0x04) !== 0;
+  }
+
+  #page(code: number, subpage: number): Uint8Array {
+    return Object.values(this.pages).find(([first, second]) =>
+      (first & 0x3f) === code && (first & 0x40 ? second : 0) === subpage
+    )!;
+  }
+
+  /** With the bit which says that it can be saved. */
+  #tellPage([, , code, subpage]: Uint8Array, into: Uint8Array): void {
+    const page = this.#page(code, subpage);
+    into.set([0, 6 + page.length, 0, 0x10, 0, 0, 0, 0, ...page.with(0, page[0] | 0x80)]);
+  }
+
+  #setPage(command: Uint8Array, data: Uint8Array): void {
+    const given = data.subarray(8, command[8]), page = this.#page(given[0] & 0x3f, given[1]);
+    const isSound = command[1] === 0x10 && data[1] === 0 && data[3] === 0x10;
+    if (!isSound || given[0] !== page[0] || given.length !== page.length) {
+      throw new Check(5, 0x2600);
+    }
+    page.set(given);
   }
 
   #tellPosition(into: Uint8Array): void {
@@ -312,7 +357,10 @@ export class ModelDrive {
     if (this.cartridge === null) throw new Check(2, 0x3a00);
     if (this.isEjected) throw new Check(2, 0x0402);
     if (this.library.time.now() < this.#readyAt) throw new Check(2, 0x0401);
-    if (verb === "mode") data[2] = this.cartridge.isProtected ? 0x90 : 0x10;
+    if (verb === "mode") data[2] = this.#isProtected ? 0x90 : 0x10;
+    else if (verb === "page") this.#tellPage(command, data);
+    else if (verb === "set a page") this.#setPage(command, data);
+    else if (verb === "encryption") data.set([0, 0x20, 0, 20, 0, this.encrypts ? 2 : 0]);
     else if (verb === "position") this.#tellPosition(data);
     else if (verb === "rewind") await this.#seek(() => 0);
     else if (verb === "find a file") await this.#seek(() => this.#afterMarks(count));

@@ -5,7 +5,7 @@
  * commands; then it passes nothing on until it is asked to rewind.
  */
 
-import { EBUSY, EIO, ENOENT, ENOSPC, EPERM } from "../../../../../format/errno.ts";
+import { EBUSY, EIO, ENOENT, ENOMEM, ENOSPC, EPERM } from "../../../../../format/errno.ts";
 import type { SystemCalls } from "../../../../../fs/sys/system_calls.ts";
 import type { Step } from "../../../model/volume.ts";
 import { Check, type ModelDrive, verbOf } from "./drive.ts";
@@ -93,6 +93,7 @@ export class ModelSt {
   async #read(into: Uint8Array): Promise<number> {
     if (this.isPositionUnknown) return -EIO;
     const failure = await this.#own(0x08, into.length, into);
+    if (failure?.key === 0 && failure.residue < 0) return -ENOMEM;
     return failure === null
       ? into.length
       : failure.key === 0

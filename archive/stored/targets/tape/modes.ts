@@ -1,0 +1,104 @@
+/**
+ * The modes that another program can leave in a drive, and that make a sound cartridge look foreign, full
+ * or write-protected (SSC-4). They outlast that program and its cartridge. Those that a drive names when
+ * it refuses a command are in sense.ts.
+ *
+ * Invariant: a mode that protects data, such as a key or write protection, is never changed.
+ */
+
+import { DeviceError } from "./hardware.ts";
+import { RECORD_BYTES } from "./layout.ts";
+import { ask, type ScsiDevice, send } from "./scsi.ts";
+import { failureOf, isGood, KEY } from "./sense.ts";
+
+interface Mode {
+  readonly name: string;
+  readonly page: readonly [code: number, subpage: number];
+  /** It is on if any of these bits of the page is set. */
+  readonly bits: readonly (readonly [byte: number, mask: number])[];
+}
+
+const SWITCHED_OFF: readonly Mode[] = [
+  // Each record is read and written with a checksum behind it.
+  { name: "logical block protection", page: [0x0a, 0xf0], bits: [[4, 0xff], [5, 0x3f], [6, 0xe0]] },
+  // The drive reports the end of the tape before it has got there.
+  { name: "programmable early warning", page: [0x10, 0x01], bits: [[6, 0xff], [7, 0xff]] },
+];
+
+/** The drive reports each cartridge as write-protected. */
+const WRITE_PROTECTIONS: readonly Mode[] = [
+  { name: "software write protection", page: [0x0a, 0], bits: [[4, 0x08]] },
+  { name: "software write protection", page: [0x10, 0], bits: [[10, 0x04]] },
+];
+
+const MODE_SELECT = 0x55, MODE_SENSE = 0x5a, PAGE_FORMAT = 0x10, NO_BLOCK_DESCRIPTORS = 0x08;
+const HEADER_BYTES = 8, MOST_BYTES = 252, HAS_SUBPAGE = 0x40;
+
+/** Returns the header and the page as MODE SELECT takes them. Null: the drive has no such page. */
+async function readPage(drive: ScsiDevice, { page: [code, subpage] }: Mode) {
+  const command = [MODE_SENSE, NO_BLOCK_DESCRIPTORS, code, subpage, 0, 0, 0, 0, MOST_BYTES, 0];
+  const data = await ask(drive, "report its modes", command, MOST_BYTES);
+  if (data === null) return null;
+  const page = data.subarray(HEADER_BYTES + (data[6] << 8 | data[7])), found = page[0] & 0x7f;
+  if (subpage === 0 ? found !== code : found !== (code | HAS_SUBPAGE) || page[1] !== subpage) {
+    return null;
+  }
+  const length = subpage === 0 ? 2 + page[1] : 4 + (page[2] << 8 | page[3]);
+  // Of the header only buffering and speed are settings. They stay as they are.
+  return Uint8Array.of(0, 0, 0, data[3] & 0x7f, 0, 0, 0, 0, found, ...page.subarray(1, length));
+}
+
+async function pageIfOn(drive: ScsiDevice, mode: Mode): Promise<Uint8Array | null> {
+  const data = await readPage(drive, mode);
+  return data && mode.bits.some(([at, mask]) => data[HEADER_BYTES + at] & mask) ? data : null;
+}
+
+/** Returns whether it was on. */
+async function switchOff(drive: ScsiDevice, mode: Mode): Promise<boolean> {
+  const from = await pageIfOn(drive, mode), verb = `switch its ${mode.name} off`;
+  if (from === null) return false;
+  for (const [at, mask] of mode.bits) from[HEADER_BYTES + at] &= ~mask;
+  const command = [MODE_SELECT, PAGE_FORMAT, 0, 0, 0, 0, 0, 0, from.length, 0];
+  const sense = await send(drive, verb, command, { from });
+  if (!isGood(sense) && sense.key !== KEY.ILLEGAL_REQUEST) throw failureOf(drive.path, verb, sense);
+  if (await pageIfOn(drive, mode) === null) return true;
+  throw new DeviceError("drive", `${drive.path} cannot ${verb}: switch the drive off and on`);
+}
+
+const STATUS_BYTES = 24, ENCRYPTION_MODE_AT = 5;
+const ENCRYPTION_STATUS = [0xa2, 0x20, 0, 0x20, 0, 0, 0, 0, 0, STATUS_BYTES, 0, 0];
+
+/** Returns what the administrator should know. */
+export async function setModes(drive: ScsiDevice): Promise<string[]> {
+  const lines: string[] = [];
+  for (const mode of SWITCHED_OFF) {
+    if (await switchOff(drive, mode)) {
+      lines.push(`${drive.path}: its ${mode.name} was switched off`);
+    }
+  }
+  // The site may have set the key on purpose, and no drive tells who has.
+  const status = await ask(drive, "report its encryption", ENCRYPTION_STATUS, STATUS_BYTES);
+  if (status?.[ENCRYPTION_MODE_AT]) {
+    lines.push(`${drive.path} encrypts by itself: what it writes can be read only with its key`);
+  }
+  return lines;
+}
+
+/** The failure of each write, if it is the drive that is write-protected. */
+export async function writeRefusal(drive: ScsiDevice): Promise<DeviceError | null> {
+  for (const mode of WRITE_PROTECTIONS) {
+    if (await pageIfOn(drive, mode) === null) continue;
+    return new DeviceError("drive", `${drive.path} cannot write: its ${mode.name} is on`);
+  }
+  return null;
+}
+
+/** One of our records, as a drive with logical block protection returns it. */
+export const PROTECTED_RECORD_BYTES = RECORD_BYTES + 4;
+
+/** For a drive that has not told of that mode, or could not be asked. */
+export const blockProtectionFailure = (path: string): DeviceError =>
+  new DeviceError(
+    "drive",
+    `${path} cannot read: its logical block protection is on: switch the drive off and on`,
+  );
