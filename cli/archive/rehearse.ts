@@ -46,6 +46,7 @@ export async function rehearseTargets(
   }
   const archive = await openArchive(env);
   report.showProgress("compared");
+  let hasFoundAny = false;
   for (const name of new Set(named.length > 0 ? named : all)) {
     const target = env.targets.get(name);
     if (target instanceof ElsewhereTarget) {
@@ -55,9 +56,11 @@ export async function rehearseTargets(
     } else {
       const rehearsal = await rehearse(archive, name, request);
       report.result(rehearsalJson(env, rehearsal), `target ${name}: ${rehearsalText(rehearsal)}`);
+      hasFoundAny ||= rehearsal.result !== "unread" || rehearsal.unreadFiles > 0;
       for (const failure of rehearsal.failures) {
         report.problem(`target ${name}: ${failureText(env, failure)}`);
       }
     }
   }
+  if (!hasFoundAny) report.problem("nothing was rehearsed: no file was found on a target");
 }

@@ -55,6 +55,9 @@ export async function verifyPaths(
   });
   if (counts.has("damaged") && !repair) report.note(REPAIR_ADVICE);
   report.result(null, `online files: ${countsText(counts)}`);
+  if (counts.entries().every(([result, files]) => result === "unchecked" || files === 0)) {
+    report.problem("nothing was verified: no file is online and has a checksum");
+  }
 }
 
 async function reportDropped(report: Report, env: HostEnv, archive: Archive, dryRun: boolean) {
@@ -73,11 +76,12 @@ async function verifyCopies(
 ): Promise<void> {
   const tellFile = (finding: FileFinding) => printFile(report, env, finding);
   const counts = new Map([["good", 0]]), lastReasons = new Map<string, string | null>();
-  let sizeOnly = 0;
+  let sizeOnly = 0, ofPacks = 0, uncopied = 0;
   report.showProgress("verified");
-  await verify(archive, { ...options, tellFile }, (finding) => {
+  await verify(archive, { ...options, tellFile, onUncopied: () => uncopied++ }, (finding) => {
     const { pack, target, result, reason } = finding;
     const line = `${pack === "catalog" ? pack : `pack ${pack}`} on ${target}: ${result}: ${reason}`;
+    if (pack !== "catalog") ofPacks++;
     if (reason === SIZE_ONLY) sizeOnly++;
     counts.set(result, (counts.get(result) ?? 0) + 1);
     report.result(finding, ...result === "repaired" || result === "replaced" ? [line] : []);
@@ -88,5 +92,9 @@ async function verifyCopies(
     lastReasons.set(target, result === "unchecked" ? reason : null);
   });
   if (sizeOnly > 0) report.note(`copies that have become cold, checked by size only: ${sizeOnly}`);
+  if (uncopied > 0) report.note(`files that have no copy yet, and were not checked: ${uncopied}`);
   report.result(null, `copies: ${countsText(counts)}`);
+  // The archive of a volume without data consists of its catalog.
+  const isOnlyCatalog = uncopied === 0 && counts.values().some(Boolean);
+  if (ofPacks === 0 && !isOnlyCatalog) report.problem("nothing was verified: no file has a copy");
 }
