@@ -12,45 +12,26 @@
 
 import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import {
-  DamageError,
-  isColdFailure,
-  isTargetFailure,
-  type TargetError,
-} from "../../base/errors.ts";
-import { isAtHand, type RemovableTarget } from "../../base/target.ts";
+import { isTargetFailure, type TargetError } from "../../base/errors.ts";
+import type { RemovableTarget } from "../../base/target.ts";
 import { isSegmentKey } from "../../stored/catalog/documents.ts";
 import { recheckCopy } from "../../stored/copies/copy_checks.ts";
 import type { InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
-import { filesIn } from "../../stored/copies/stamped_files.ts";
 import { packOfKey } from "../../stored/pack/manifest.ts";
-import { orderThaw } from "../../transfer/read/thaw.ts";
-import { Condemned, type Sentence } from "../../stored/state/condemned.ts";
+import { Condemned } from "../../stored/state/condemned.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { LastStored } from "../../stored/state/last_stored.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
 import type { Term } from "../../stored/state/term.ts";
-import { leadBackTo } from "../verify/duplicates.ts";
-import type { LiveSet } from "../live_set.ts";
+import type { Unneeded } from "./unneeded.ts";
 
 const KEYS_PER_OWNER_CHECK = 16;
 /** After so many in a row, it is the target that lets nothing go. */
 const MOST_REFUSALS = 4;
-const KEPT_COLD = "it is kept, since it may have the last good copy of a file: " +
-  "`scoutfs archive reclaim` orders a thaw, and can tell when it is run again after that";
 
 /** Gets the failure to remove an object, which then stops no other work. */
 export type OnRefusal = (e: TargetError) => void;
-
-/** A pack that nothing refers to, and whose grace has ended. */
-export interface UnusedPack {
-  readonly mark: Sentence;
-  /** The edition that has what is needed of it. */
-  readonly replacedBy: string | null;
-  /** An earlier pass has begun to remove it. */
-  readonly isBegun: boolean;
-}
 
 export class Gate {
   /** The names of the targets that have let something go, and of those that have refused a pack. */
@@ -60,6 +41,11 @@ export class Gate {
   readonly #readBack = new Set<string>();
 
   constructor(readonly archive: Archive, private readonly term?: Term) {}
+
+  /** The keeper orders no thaw, which is billed. */
+  get mayThaw(): boolean {
+    return this.term === undefined;
+  }
 
   async requireTerm(): Promise<void> {
     this.archive.signal.throwIfAborted();
@@ -84,27 +70,9 @@ export class Gate {
     this.noteReadBack(name, key);
   }
 
-  /** Removes all copies and the record. Returns false if the pack has come into use again. */
-  async removeUnused(inventory: PackInventory, live: LiveSet, unused: UnusedPack) {
-    const { archive } = this, { records } = inventory.copies;
-    const { mark, replacedBy, isBegun } = unused, marks = new Condemned(archive);
-    if (replacedBy !== null) {
-      const record = await records.reread(replacedBy);
-      for (const name of inventory.namesOf(inventory.get(replacedBy))) {
-        const isCheap = isAtHand(archive.targets.get(name)!);
-        if (isCheap) await this.requireReadBack(inventory, record, name);
-        else await inventory.reader.requireCopy(record, name);
-      }
-    }
-    // Also if it was begun: the copies that stay may have rotted since.
-    const pack = inventory.get(mark.id);
-    const path = await leadBackTo(inventory, live, pack)
-      .catch((e) => this.term === undefined ? orderThaw(archive, e) : Promise.reject(e))
-      .catch((e) => Promise.reject(isColdFailure(e) ? new DamageError(KEPT_COLD) : e));
-    if (path) throw new DamageError(`it is kept, since it has the last good copy of ${path}`);
-    for await (const _ of filesIn(archive.volume, mark.id)) return false;
-    await this.requireTerm();
-    if (!isBegun && !await marks.beginRemoving(mark)) return false;
+  /** Removes all copies and the record. Returns false if another pass has ended the removal. */
+  async removeUnneeded(inventory: PackInventory, { pack, mark }: Unneeded): Promise<boolean> {
+    const { archive } = this, { records } = inventory.copies, marks = new Condemned(archive);
     // The record goes first, or the agent would repair the copies that are gone.
     if (pack.record !== null) await records.remove(pack.record);
     await archive.volume.sync();

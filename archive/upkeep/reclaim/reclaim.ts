@@ -52,6 +52,7 @@ import { LiveSet } from "../live_set.ts";
 import { type Keeping, keepingOf, segmentsOf } from "../../stored/points/kept.ts";
 import { markMissing, NewestCopies } from "../verify/reconcile.ts";
 import { Gate, type OnRefusal } from "./gate.ts";
+import { Unneeded } from "./unneeded.ts";
 import { repack } from "./repack.ts";
 import { orderThaw } from "../../transfer/read/thaw.ts";
 import { type InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
@@ -428,7 +429,8 @@ class Pass {
       return void this.#done.wait.push({ pack: id, bytes, until });
     }
     const unused = { mark: sentence, replacedBy: heir, isBegun: this.#removing.has(id) };
-    if (!await this.#gate.removeUnused(this.inventory, this.live, unused)) return;
+    const proof = await Unneeded.prove(this.#gate, this.inventory, this.live, unused);
+    if (proof === null || !await this.#gate.removeUnneeded(this.inventory, proof)) return;
     this.#done.remove.push({ pack: id, bytes });
   }
 

@@ -13,6 +13,7 @@ export interface Guard {
 }
 
 const GATE = "archive/upkeep/reclaim/gate.ts", PROOFS = "archive/transfer/space/proofs.ts";
+const UNNEEDED = "archive/upkeep/reclaim/unneeded.ts";
 const RELEASE = "archive/transfer/space/release.ts", GUARDS_TEST = "upkeep/reclaim/guards_test.ts";
 const WRITERS_ARE_SPARED: Guard = {
   file: RELEASE,
@@ -43,7 +44,7 @@ export const GUARDS: Record<string, Guard> = {
     harm: /not repaired from its other versions/,
   },
   "duplicates-are-read": {
-    file: GATE,
+    file: UNNEEDED,
     right: "path = await leadBackTo",
     wrong: "path = false && await leadBackTo",
   },
@@ -86,9 +87,9 @@ export const GUARDS: Record<string, Guard> = {
     },
   },
   "later-edition-is-read": {
-    file: GATE,
-    right: "if (replacedBy !== null) {",
-    wrong: "if (false) {",
+    file: UNNEEDED,
+    right: " await requireEdition(gate, inventory, replacedBy);",
+    wrong: ";",
     instead: {
       why: "they seldom have rot in a new edition before the old one goes",
       file: "upkeep/reclaim/repack_test.ts",
@@ -96,9 +97,9 @@ export const GUARDS: Record<string, Guard> = {
     },
   },
   "stamped-packs-stay": {
-    file: GATE,
-    right: "mark.id)) return false;",
-    wrong: "mark.id));",
+    file: UNNEEDED,
+    right: "volume, mark.id)) return null;",
+    wrong: "volume, mark.id));",
     instead: {
       why: "no file gets a stamp of an unused pack during a pass",
       file: GUARDS_TEST,
@@ -106,9 +107,9 @@ export const GUARDS: Record<string, Guard> = {
     },
   },
   "unmarked-packs-stay": {
-    file: GATE,
-    right: "marks.beginRemoving(mark)) return false;",
-    wrong: "marks.beginRemoving(mark));",
+    file: UNNEEDED,
+    right: "beginRemoving(mark)) return null;",
+    wrong: "beginRemoving(mark));",
     instead: { why: "no restore runs beside a pass", file: GUARDS_TEST, test: "a restore pardons" },
   },
   "term-is-checked": {

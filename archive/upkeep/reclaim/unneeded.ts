@@ -1,0 +1,95 @@
+/**
+ * The proof that nothing needs a pack, without which the gate removes none. The judge only proposes, from
+ * what was true when the pass began.
+ *
+ * Invariants:
+ * - Both sides are asked: the kept restore points, and the volume's files as they are now.
+ * - The pack's mark becomes one for removal last. A restore can take the mark away up to then, and makes
+ *   no file of the pack afterwards.
+ */
+
+import { DamageError, isColdFailure } from "../../base/errors.ts";
+import { tapesOf } from "../../base/media.ts";
+import { isAtHand } from "../../base/target.ts";
+import type { InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
+import { filesIn } from "../../stored/copies/stamped_files.ts";
+import { restorable, saveOnTapes } from "../../stored/points/restorable.ts";
+import { Condemned, type Sentence } from "../../stored/state/condemned.ts";
+import type { Archive } from "../../stored/state/home.ts";
+import type { PackRecord } from "../../stored/state/pack_records.ts";
+import { orderThaw } from "../../transfer/read/thaw.ts";
+import type { LiveSet } from "../live_set.ts";
+import { leadBackTo } from "../verify/duplicates.ts";
+
+const KEPT_COLD = "it is kept, since it may have the last good copy of a file: " +
+  "`scoutfs archive reclaim` orders a thaw, and can tell when it is run again after that";
+
+/** A pack that the judge has found unused, and whose grace has ended. */
+export interface UnusedPack {
+  readonly mark: Sentence;
+  /** The edition that has what is needed of it. */
+  readonly replacedBy: string | null;
+  /** An earlier pass has begun to remove it. */
+  readonly isBegun: boolean;
+}
+
+/** What the proof needs of the gate. */
+interface Checks {
+  readonly mayThaw: boolean;
+  requireTerm(): Promise<void>;
+  requireReadBack(inventory: PackInventory, record: PackRecord | null, name: string): Promise<void>;
+}
+
+async function requireEdition(gate: Checks, inventory: PackInventory, id: string): Promise<void> {
+  const record = await inventory.copies.records.reread(id);
+  for (const name of inventory.namesOf(inventory.get(id))) {
+    const isCheap = isAtHand(inventory.agent.targets.get(name)!);
+    if (isCheap) await gate.requireReadBack(inventory, record, name);
+    else await inventory.reader.requireCopy(record, name);
+  }
+}
+
+/**
+ * Where only tapes have the catalog, their newest point may be so old that it still needs the pack. A tape
+ * itself forgets a pack only with its next checkpoint.
+ */
+async function requireLaterPoint(archive: Archive, { locations }: InventoryPack, since: number) {
+  const isOnlyOnTape = archive.policy.catalog.targets.every((n) =>
+    tapesOf(archive.targets.get(n)!)
+  );
+  if (!isOnlyOnTape || locations.every(({ target }) => tapesOf(target))) return;
+  if (((await restorable(archive)).time ?? 0) < since) await saveOnTapes(archive);
+}
+
+export class Unneeded {
+  readonly #pack: InventoryPack;
+
+  private constructor(pack: InventoryPack, readonly mark: Sentence) {
+    this.#pack = pack;
+  }
+
+  get pack(): InventoryPack {
+    return this.#pack;
+  }
+
+  /** Null: the pack is in use. Throws if it has to stay for another reason. */
+  static async prove(gate: Checks, inventory: PackInventory, live: LiveSet, unused: UnusedPack) {
+    const { agent } = inventory,
+      { mark, replacedBy, isBegun } = unused,
+      pack = inventory.get(mark.id);
+    if (replacedBy !== null) await requireEdition(gate, inventory, replacedBy);
+    else {
+      if (pack.locations.length > 0 && live.namedEditions(mark.id).has(mark.id)) return null;
+      await requireLaterPoint(agent, pack, mark.since);
+    }
+    // Also if it was begun: the copies that stay may have rotted since.
+    const path = await leadBackTo(inventory, live, pack)
+      .catch((e) => gate.mayThaw ? orderThaw(agent, e) : Promise.reject(e))
+      .catch((e) => Promise.reject(isColdFailure(e) ? new DamageError(KEPT_COLD) : e));
+    if (path) throw new DamageError(`it is kept, since it has the last good copy of ${path}`);
+    for await (const _ of filesIn(agent.volume, mark.id)) return null;
+    await gate.requireTerm();
+    if (!isBegun && !await new Condemned(agent).beginRemoving(mark)) return null;
+    return new Unneeded(pack, mark);
+  }
+}
