@@ -103,7 +103,11 @@ async function drainCartridge(
   );
   if (dryRun) return;
   const done = await media.drain(barcode, { dryRun: false });
-  report.result({ kind: "done", ...done }, `moved ${text(done)}`);
+  report.result(
+    { kind: "done", ...done },
+    `moved ${text(done)}`,
+    `${barcode} can be reused, or thrown away after \`scoutfs archive tape forget ${barcode}\``,
+  );
 }
 
 export async function drainTarget(report: Report, target: string, options: DrainOptions) {
@@ -132,14 +136,18 @@ export async function drainTarget(report: Report, target: string, options: Drain
     );
   });
   if (done === null) return;
-  const { packs, bytes, left } = done;
-  const end = keep || left.length > 0 ? "" : `: ${target} can be taken out of the configuration`;
+  const { packs, bytes, left, empty } = done;
+  const end = empty === null ? "" : `: ${target} can be taken out of the configuration`;
   report.result(
-    { kind: "done", ...done },
+    { kind: "done", packs, bytes, left, checkedAt: empty?.checkedAt ?? null },
+    ...empty === null
+      ? []
+      : [`found empty at ${timeText(empty.checkedAt)}; not checked: ${empty.unchecked}`],
     `${keep ? "copied" : "moved"} ${packsText(packs, bytes)}${end}`,
   );
   for (const { pack, reason, isWaiting } of left) {
-    const line = `${pack === "catalog" ? "the catalog" : `pack ${pack}`} on ${target}: ${reason}`;
+    const subject = { catalog: "the catalog on", stores: "target" }[pack] ?? `pack ${pack} on`;
+    const line = `${subject} ${target}: ${reason}`;
     if (isWaiting) report.note(line);
     else report.problem(line);
   }

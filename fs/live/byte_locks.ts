@@ -23,8 +23,19 @@ export async function lockByte(inodes: InodeOpener, ino: number, byte: number) {
   return stack.move();
 }
 
+export async function lockByteAlone(inodes: InodeOpener, ino: number, byte: number) {
+  await using stack = new AsyncDisposableStack();
+  const file = stack.use(await inodes.open(ino, O_NOATIME));
+  await file.call("fcntl", file.fd, F_OFD_SETLK, request(F_RDLCK, byte));
+  return await isLockedByOthers(file, byte) ? null : stack.move();
+}
+
 export async function isByteLocked(inodes: InodeOpener, ino: number, byte: number) {
   await using file = await inodes.open(ino, O_NOATIME);
+  return await isLockedByOthers(file, byte);
+}
+
+async function isLockedByOthers(file: Descriptor, byte: number): Promise<boolean> {
   const lock = request(F_WRLCK, byte);
   await file.call("fcntl", file.fd, F_OFD_GETLK, lock);
   return lock[0] !== F_UNLCK;

@@ -9,7 +9,7 @@ import { printable } from "../../format/text.ts";
 import { errnoOf, FsError } from "../io/errors.ts";
 import { batchCalls } from "./batch_calls.ts";
 import { InodeOpener } from "./by_number.ts";
-import { isByteLocked, lockByte, locksHoldEverywhere } from "./byte_locks.ts";
+import { isByteLocked, lockByte, lockByteAlone, locksHoldEverywhere } from "./byte_locks.ts";
 import { Descriptor, IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
 import { walk, type WalkIndex } from "./finding.ts";
@@ -239,6 +239,10 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
 
   lockByte(ino: number, byte: number): Promise<AsyncDisposable> {
     return lockByte(this.inodes, ino, byte);
+  }
+
+  lockByteAlone(ino: number, byte: number): Promise<AsyncDisposable | null> {
+    return lockByteAlone(this.inodes, ino, byte);
   }
 
   isByteLocked(ino: number, byte: number): Promise<boolean> {

@@ -285,6 +285,8 @@ export interface Volume {
 
   /** A shared lock, which also goes when the process ends or its node is fenced. */
   lockByte(ino: number, byte: number): Promise<AsyncDisposable>;
+  /** As `lockByte`. Null if another has the byte too; of two that ask at once, both may get null. */
+  lockByteAlone(ino: number, byte: number): Promise<AsyncDisposable | null>;
   isByteLocked(ino: number, byte: number): Promise<boolean>;
   /** Mounts with the same scope see each other's locks: `EVERYWHERE`, or a name of this mount. */
   lockScope(): Promise<string>;

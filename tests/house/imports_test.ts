@@ -69,7 +69,11 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/transfer/import/": [...transfer("read", "history", "build"), POINTS],
   "archive/upkeep/live_set.ts": [...RECORDS, POINTS],
   "archive/upkeep/verify/": UPKEEP,
-  "archive/upkeep/reclaim/": [...UPKEEP, "archive/upkeep/verify/"],
+  "archive/upkeep/reclaim/": [
+    ...UPKEEP,
+    "archive/upkeep/verify/",
+    "archive/transfer/nodes/roster.ts",
+  ],
   "archive/service/query/": [...transfer(...STAGING, "history"), POINTS],
   "archive/service/requests/": [...transfer(...STAGING, "nodes"), "archive/service/query/"],
   "archive/service/status/": [...WORK, ...archive("service/query/", "service/requests/")],

@@ -2,7 +2,7 @@
  * Storing packs on targets, and leaving alone those that fail.
  *
  * Invariants:
- * - Nothing is stored on a target that is not this volume's at that moment.
+ * - Nothing is stored on a target that is not this volume's at that moment, or that a drain has emptied.
  * - A copy is *verified* when it was read back whole, past the caches. A cold one cannot be read: the
  *   pack is checked before, the server checks what it gets, and the size must be right.
  */
@@ -32,7 +32,8 @@ import type { SealedPack } from "../pack/writer.ts";
 import type { Archive } from "../state/home.ts";
 import { LastStored } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
-import type { Copy } from "../state/pack_records.ts";
+import { type Copy, PackRecords } from "../state/pack_records.ts";
+import { DrainedError, StoreFence } from "../state/store_fence.ts";
 import { tapesOf } from "../../base/media.ts";
 import {
   type CheckObject,
@@ -129,9 +130,11 @@ export class Destinations {
     return !this.#unreached.has(name);
   }
 
-  /** As `reach`, but not during the pause after a store that failed. */
+  /** As `reach`, but not during the pause after a store that failed, nor after a drain. */
   async writable(name: string): Promise<string | FsError> {
-    return this.#pauseOf(name)?.error ?? await this.reach(name);
+    const id = this.#pauseOf(name)?.error ?? await this.reach(name);
+    if (id instanceof FsError) return id;
+    return await new StoreFence(this.archive, name, id).requireOpen().then(() => id, survivable);
   }
 
   #pauseOf(name: string): Trouble | undefined {
@@ -148,20 +151,48 @@ export class Destinations {
   }
 
   /**
-   * As `store`, of a copy that is missing, or bad at `badKey`. Other processes repair too, so one that has
-   * appeared there is taken if it reads back. That one may be old, so it does not count as stored last.
+   * As `store`, of a copy that is missing, or bad at `badKey`. Other processes repair too, so one at a time
+   * stores a copy and calls `record` with it.
    */
-  repair(name: string, pack: SealedPack, badKey: string | undefined): Promise<Stored> {
-    return this.#write(name, pack, async (target, id) => {
+  async repair(
+    name: string,
+    pack: SealedPack,
+    badKey: string | undefined,
+    record: (id: string, copy: Copy) => Promise<void>,
+  ): Promise<Stored> {
+    const { archive } = this, id = await archive.home.get(`target.${name}`);
+    await using lock = await new StoreFence(archive, name, `${id}`).lockCopy(pack.id);
+    // Where copies are cheap to read, the other process's is found or has our key, so none comes twice.
+    if (lock === null && !isAtHand(archive.targets.get(name)!)) {
+      return new TargetError(name, "unavailable", `another process is storing pack ${pack.id}`);
+    }
+    const stored = await this.#write(name, pack, async (target, id) => {
       const generation = await freeGeneration(target, pack);
       const last = generation > 0 ? packKey(pack.id, generation - 1) : null;
-      const isMade = last !== null && last !== badKey && isAtHand(target) &&
-        await checkCopy(target, last, pack, this.archive.hashers).catch(unreadable) === undefined;
-      if (!isMade) return await this.#storeAt(target, id, packKey(pack.id, generation), pack);
-      await secureFound(this.archive, { target, key: last });
+      if (last === null || last === badKey || !await this.#isMade(target, id, last, pack)) {
+        return await this.#storeAt(target, id, packKey(pack.id, generation), pack);
+      }
+      // It may be old, so it does not count as stored last.
+      await secureFound(archive, { target, key: last });
+      if (target.media !== undefined) {
+        await storeManifest(target, pack, last, await manifestOf(pack));
+      }
       this.#recovered(name);
       return this.#verified(id, last);
     });
+    if (!(stored instanceof FsError)) await record(stored.id, stored.copy);
+    return stored;
+  }
+
+  /** Whether another process has left a good copy at `key`. A cold one cannot be read, and needs a record. */
+  async #isMade(target: Target, id: string, key: string, pack: SealedPack): Promise<boolean> {
+    const { archive } = this, tapes = tapesOf(target);
+    if (target.isCold) {
+      const copy = (await new PackRecords(archive).get(pack.id))?.copies.get(id);
+      if (copy?.key !== key || copy.state !== "verified") return false;
+    }
+    if (tapes !== null && !await tapes.isAtHand(await tapes.mediumOf(key))) return false;
+    return await checkCopy(target, key, pack, archive.hashers).catch(unreadable) === undefined;
   }
 
   async #storeAt(
@@ -207,6 +238,7 @@ export class Destinations {
     if (good.length === 0) return results;
     const { id, copy: { key } } = good.at(-1)!;
     try {
+      await new StoreFence(this.archive, name, id).requireOpen();
       await new LastStored(this.archive, this.archive.targets.get(name)!, id).advance(key);
     } catch (e) {
       failure = this.#failed(name, packOfKey(key)!, survivable(e));
@@ -223,7 +255,11 @@ export class Destinations {
     const { progress } = this.archive;
     progress.storingBytes += pack.size;
     try {
-      return await write(this.archive.targets.get(name)!, id);
+      const fence = new StoreFence(this.archive, name, id);
+      await using _storing = await fence.beginStoring();
+      const written = await write(this.archive.targets.get(name)!, id);
+      await fence.requireOpen();
+      return written;
     } catch (e) {
       if (e instanceof SpoolError) throw e;
       return this.#failed(name, pack.id, survivable(e));
@@ -242,6 +278,7 @@ export class Destinations {
   }
 
   #failed(name: string, pack: string, cause: FsError): FsError {
+    if (cause instanceof DrainedError) return cause;
     const lies = cause instanceof DamageError, { clock } = this.archive;
     const line = `pack ${pack} does not read back as it was written: ${cause.message}`;
     const error = lies ? new TargetError(name, "unavailable", line) : cause;

@@ -214,10 +214,12 @@ export class PackInventory implements Disposable {
   /** Stores a copy, or takes one that is there, and records it. Returns its key, or why there is none. */
   async store(pack: InventoryPack, sealed: SealedPack & PackFacts, name: string) {
     const { agent, copies, copies: { records } } = this, target = agent.targets.get(name)!;
-    const stored = await agent.destinations.repair(name, sealed, copies.on(name, pack.record)?.key);
+    const badKey = copies.on(name, pack.record)?.key;
+    const stored = await agent.destinations.repair(name, sealed, badKey, async (id, copy) => {
+      pack.facts = pack.record ??= await records.add(sealed);
+      await records.setCopy(pack.record, id, copy);
+    });
     if (stored instanceof FsError) return stored;
-    pack.facts = pack.record ??= await records.add(sealed);
-    await records.setCopy(pack.record, stored.id, stored.copy);
     const { key } = stored.copy;
     const isListed = pack.locations.some((copy) => copy.target === target && copy.key === key);
     if (!isListed) pack.locations.push({ target, key });

@@ -19,6 +19,7 @@ import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { replacingInodes } from "../state/name_notes.ts";
 import { CHANGING, FOREVER, START } from "../state/queues.ts";
+import { StoreFence } from "../state/store_fence.ts";
 import { isAccountedFor } from "../state/unread.ts";
 import { IndexError } from "../../base/database.ts";
 import { KeptIndex } from "../index/open.ts";
@@ -137,6 +138,11 @@ class PointWriter {
     const began = clock.now(), newestBefore = await newestPointTime(this.archive);
     const fence = await Fence.read(this.archive);
     await this.#openChains();
+    await using storing = new AsyncDisposableStack();
+    await this.#eachTarget(async (name) => {
+      const id = (await home.get(`target.${name}`))!;
+      storing.use(await new StoreFence(this.archive, name, id).beginStoring());
+    });
     await this.#findBaseline();
     const suspects = await home.get("catalog.suspects") ?? [];
     const partial = await home.get("partial") ?? false, time = clock.now();

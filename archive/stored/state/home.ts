@@ -14,6 +14,7 @@ import type { Link, Volume } from "../../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { NotUnderstoodError } from "../../base/errors.ts";
 import { NEWEST_FORMAT } from "../../base/format.ts";
+import type { Policy } from "../../base/policy/policy.ts";
 import type { HomeValues } from "./home_values.ts";
 import { changeOne, describeOne, ensure, isDirectory, unlessRetained } from "./inodes.ts";
 
@@ -40,6 +41,8 @@ export async function ensureRecordFile(volume: Volume, link: Link): Promise<numb
 
 /** Values as JSON, by the keys of home_values.ts. */
 export class Home {
+  readonly #drainsBefore = new WeakMap<Policy, ReadonlySet<string>>();
+
   private constructor(
     private readonly volume: Volume,
     readonly ino: number,
@@ -105,6 +108,15 @@ export class Home {
     return ids;
   }
 
+  /** The drains that had ended at the first call with this reading of the configuration. */
+  async drainsBefore(policy: Policy): Promise<ReadonlySet<string>> {
+    const known = this.#drainsBefore.get(policy);
+    if (known !== undefined) return known;
+    const fences = (await describeOne(this.volume, this.stateIno)).xattrs.entries()
+      .filter(([name]) => name.startsWith(`${PREFIX}drained.`));
+    return this.#drainsBefore.getOrInsert(policy, new Set(fences.map(([, id]) => JSON.parse(id))));
+  }
+
   /** Durable with the volume's next commit, never before earlier changes on this node. */
   set<K extends keyof HomeValues>(key: K, value: HomeValues[K]): Promise<void> {
     const set = [[PREFIX + key, JSON.stringify(value)]] as const;
@@ -138,7 +150,10 @@ async function requirePrivate(volume: Volume, ino: number): Promise<void> {
 
 export async function openArchive(env: ArchiveEnv): Promise<Archive> {
   const home = await Home.find(env.volume), id = await home?.get("id") ?? null;
-  if (home !== null && id !== null) return { ...env, id, home };
+  if (home !== null && id !== null) {
+    await home.drainsBefore(env.policy);
+    return { ...env, id, home };
+  }
   throw new FsError(
     EINVAL,
     "this volume has no archive: run `scoutfs archive init`, or `adopt`. " +

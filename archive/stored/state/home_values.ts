@@ -28,6 +28,8 @@ export interface HomeValues {
   [key: `begun.${string}`]: number;
   /** By target id: the key of the pack that was stored last (last_stored.ts). */
   [key: `stored.${string}`]: string | null;
+  /** By target id: the random id of the drain that has emptied it (store_fence.ts). */
+  [key: `drained.${string}`]: string | null;
   /** By target id: the checksum of the configuration that was stored there last. */
   [key: `configuration.${string}`]: string;
   /** By target id: its listing's checksum at the last `restore --all`; empty if one is due. */
@@ -255,6 +257,8 @@ export interface Entry {
   readonly lacksBytes?: number;
   /** It has lately found no room to stage a file, also where no writer is in the way. */
   readonly lacksRoom?: boolean;
+  /** The names of the targets that its configuration uses. Agents of older versions leave it out. */
+  readonly storesOn?: readonly string[];
   /** As the keeper it stages what is requested. Agents of older versions do not. */
   readonly knowsRequests?: true;
 }

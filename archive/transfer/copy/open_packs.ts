@@ -47,6 +47,7 @@ import {
   type StampPiece,
   unfinishedAttributes,
 } from "../../stored/state/stamp.ts";
+import { DrainedError } from "../../stored/state/store_fence.ts";
 import { retryNames } from "../../stored/copies/retries.ts";
 import { Slots } from "../../base/slots.ts";
 import type { Outcome, Tell } from "../../stored/copies/survey.ts";
@@ -448,11 +449,12 @@ export class OpenPacks implements AsyncDisposable {
   async #record(key: string, { facts, results }: StoredPack): Promise<void> {
     if (!this.#blocked.has(key)) this.#blockIfNone(key, results);
     if (this.#blocked.has(key)) return;
-    const records = new PackRecords(this.agent), record = await records.add(facts);
+    const targets = facts.targets.filter((_, i) => !(results[i] instanceof DrainedError));
+    const records = new PackRecords(this.agent), record = await records.add({ ...facts, targets });
     for (const result of results) {
       if (!(result instanceof FsError)) await records.setCopy(record, result.id, result.copy);
     }
-    if (record.copies.size === facts.targets.length) await records.setComplete(record);
+    if (record.copies.size === targets.length) await records.setComplete(record);
   }
 
   async #beginStamping(pack: ClosedPack): Promise<void> {

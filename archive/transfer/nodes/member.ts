@@ -14,6 +14,7 @@ import { survivable } from "../../base/errors.ts";
 import type { Agent } from "../agent.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import type { Entry } from "../../stored/state/home_values.ts";
+import { targetsInUse } from "../../stored/state/store_fence.ts";
 import { latestTerm, takeTermAfter, type Term } from "../../stored/state/term.ts";
 import {
   holdLock,
@@ -97,6 +98,8 @@ export class Member implements AsyncDisposable {
   async #look(isReady: boolean): Promise<void> {
     const { archive } = this;
     this.#lock ??= await holdLock(archive, this.id);
+    // A reloaded configuration must not seem to be newer than the drains that follow.
+    await archive.home.drainsBefore(archive.policy);
     // In this order: an agent names a term in its entry before it takes it.
     const latest = (await latestTerm(archive))?.nr ?? 0, roster = await readRoster(archive);
     const own = roster.get(this.id), scope = await archive.volume.lockScope();
@@ -179,7 +182,7 @@ export class Member implements AsyncDisposable {
     const isDue = isWatched && owesBeats({ isBusy, locks }) &&
       this.#sinceBeatMs * BEATS_PER_TAKEOVER >= this.archive.policy.takeoverMs;
     const isCurrent = own?.term === term && own.isBusy === isBusy && own.locks === locks &&
-      this.#tellsTroubles(own);
+      `${own.storesOn}` === `${targetsInUse(this.archive.policy)}` && this.#tellsTroubles(own);
     if (isDue || !isCurrent) await this.#write(term, locks);
   }
 
@@ -219,6 +222,7 @@ export class Member implements AsyncDisposable {
       copied: archive.progress.readBytes,
       stepsTowardRoom: archive.progress.stepsTowardRoom,
       storing: archive.progress.storingBytes,
+      storesOn: targetsInUse(archive.policy),
       knowsRequests: true,
       ...this.#troubles,
     });

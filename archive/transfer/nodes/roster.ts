@@ -64,14 +64,22 @@ export async function lifeOf({ volume, home }: Archive, id: string, entry: Entry
 export const owesBeats = (entry: Pick<Entry, "isBusy" | "locks">): boolean =>
   entry.isBusy || entry.locks !== EVERYWHERE;
 
+/** Of the agents that run, or have lately said so. */
+export async function runningEntries(archive: Archive) {
+  const scope = await archive.volume.lockScope(), running = [];
+  for (const [id, entry] of await readRoster(archive)) {
+    const life = await lifeOf(archive, id, entry, scope);
+    const isSilent = Math.abs(archive.clock.now() - entry.at) > archive.policy.takeoverMs;
+    if (life === "runs" || (life === "unknown" && !isSilent)) running.push({ entry, life });
+  }
+  return running;
+}
+
 /** Those that run, the keeper first. Changes nothing. */
 export async function runningAgents(archive: Archive): Promise<AgentStatus[]> {
-  const term = await latestTerm(archive), scope = await archive.volume.lockScope();
-  const agents: AgentStatus[] = [];
-  for (const [id, entry] of await readRoster(archive)) {
-    const life = await lifeOf(archive, id, entry, scope), { host, pid, at } = entry;
-    const isSilent = Math.abs(archive.clock.now() - at) > archive.policy.takeoverMs;
-    if (life === "ended" || (life === "unknown" && isSilent)) continue;
+  const term = await latestTerm(archive), agents: AgentStatus[] = [];
+  for (const { entry, life } of await runningEntries(archive)) {
+    const { host, pid, at } = entry;
     const role = entry.term === term?.nr ? "keeper" : entry.takesJobs ? "mover" : "stager";
     const { alerts = null, waitingSince = null } = entry;
     agents.push({ host, pid, role, lastSeen: life === "runs" ? null : at, alerts, waitingSince });

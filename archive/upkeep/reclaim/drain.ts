@@ -23,7 +23,6 @@ import { baseFor, merge } from "../../stored/catalog/merge.ts";
 import { isLost, readSegment } from "../../stored/catalog/objects.ts";
 import { readShelf, type Shelf, type Shelved } from "../../stored/catalog/shelf.ts";
 import { DamageError, isTargetFailure, survivable } from "../../base/errors.ts";
-import { packOfKey } from "../../stored/pack/manifest.ts";
 import { timeText } from "../../base/policy/times.ts";
 import { Condemned } from "../../stored/state/condemned.ts";
 import type { Archive } from "../../stored/state/home.ts";
@@ -32,6 +31,15 @@ import { requireMayMix } from "../../stored/state/unread.ts";
 import { saveOnTapes } from "../../stored/points/restorable.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { requireHeads, segmentsOf } from "../../stored/points/kept.ts";
+import { StoreFence, targetsInUse } from "../../stored/state/store_fence.ts";
+import {
+  awaitWriters,
+  EmptyTarget,
+  findContents,
+  findWriters,
+  type Left,
+  writtenMeanwhile,
+} from "./empty_target.ts";
 import { Gate } from "./gate.ts";
 import { removeSuperseded } from "./superseded.ts";
 import { dependentsOf, filesIn, queueFilesOf } from "../../stored/copies/stamped_files.ts";
@@ -60,18 +68,12 @@ export interface DrainPlan {
   readonly points: number;
 }
 
-export interface Left {
-  /** An id, or "catalog". */
-  readonly pack: string;
-  readonly reason: string;
-  /** Nothing is wrong: a later drain or reclaim takes it. */
-  readonly isWaiting: boolean;
-}
-
 export interface Drained {
   readonly packs: number;
   readonly bytes: number;
   readonly left: readonly Left[];
+  /** Null with `keep`, or if something is left. */
+  readonly empty: EmptyTarget | null;
 }
 
 const NO_WHOLE_COPY = "run `scoutfs archive verify`, which repairs it or puts its readable files " +
@@ -87,8 +89,7 @@ function destinationsOf({ policy, targets }: Archive, { target, to, keep }: Drai
   if (unknown !== undefined) throw invalid(`the configuration has no target ${unknown}`);
   if (to?.includes(target)) throw invalid(`target ${target} cannot be drained onto itself`);
   const lists = policy.rules.map(({ copies }) => copies).filter((copies) => copies.length > 0);
-  const isInUse = [policy.catalog.targets, ...lists].some((names) => names.includes(target));
-  if (isInUse && !(keep && to)) {
+  if (targetsInUse(policy).includes(target) && !(keep && to)) {
     const advice = "copy its packs with --keep and --to, leave it out of catalog.targets and of " +
       "each rule's copies, let the agents reload, and drain it again";
     throw invalid(`target ${target} is still in use: ${advice}`);
@@ -107,8 +108,14 @@ export async function drain(
   const to = destinationsOf(archive, request), agent = agentOf(archive), { target } = request;
   using _lock = await archive.spool.lock("reclaim");
   const names = new Set([target, ...to, ...archive.policy.catalog.targets]);
-  for (const name of names) await requireOwned(archive, name);
+  const fences = new Map<string, StoreFence>();
+  for (const name of names) {
+    fences.set(name, new StoreFence(archive, name, await requireOwned(archive, name)));
+  }
   await requireMayMix(archive, target, names);
+  const fence = fences.get(target)!;
+  // What they are storing can then be moved by this run.
+  if (!request.keep && !request.dryRun) await awaitWriters(archive, fence);
   using inventory = new PackInventory(agent);
   await inventory.take([...names]);
   const packs: InventoryPack[] = [];
@@ -118,9 +125,10 @@ export async function drain(
   for (const pack of inventory.inTapeOrder(target).filter(isThere)) {
     requireMemory(`target ${target}`, packs.push(pack), "packs");
   }
-  const draining = new Drain(agent, inventory, packs, target, to, request.keep ?? false);
+  const draining = new Drain(agent, inventory, packs, fence, to, request.keep ?? false);
   announce(await draining.plan());
   if (request.dryRun) return null;
+  for (const name of to) await fences.get(name)!.takeDown();
   // The target may come back into the rules that it has left, before or after the end of the drain.
   const concerned = request.keep ? [] : ALL_FILES;
   await noteJudged(archive, concerned);
@@ -142,11 +150,15 @@ class Drain {
     private readonly agent: Agent,
     private readonly inventory: PackInventory,
     private readonly packs: InventoryPack[],
-    private readonly name: string,
+    private readonly fence: StoreFence,
     private readonly to: readonly string[],
     private readonly keeps: boolean,
   ) {
     this.#gate = new Gate(agent);
+  }
+
+  private get name(): string {
+    return this.fence.name;
   }
 
   #destinationsOf({ id }: InventoryPack): readonly string[] {
@@ -205,7 +217,7 @@ class Drain {
     });
     if (this.keeps) {
       await agent.volume.sync();
-      return { ...amountOf(moved), left: this.#left };
+      return { ...amountOf(moved), left: this.#left, empty: null };
     }
     await writeFreshPoint(agent);
     await saveOnTapes(agent);
@@ -215,8 +227,8 @@ class Drain {
     // The keeper may merge and remove points under the first try.
     const again = (e: unknown) => isLost(e) ? this.#movePoints() : Promise.reject(e);
     await this.#attempt("catalog", () => this.#movePoints().catch(again));
-    await this.#lookAgain(lastNr);
-    return { ...amountOf(removed), left: this.#left };
+    const empty = await this.#prove(lastNr);
+    return { ...amountOf(removed), left: this.#left, empty };
   }
 
   /**
@@ -238,18 +250,21 @@ class Drain {
     return Math.max(1, Math.min(packsAtOnce(targets), Math.floor(spool.freeBytes() / 2 / largest)));
   }
 
-  /** An agent with the old configuration goes on storing there, and releases those files. */
-  async #lookAgain(lastNr: number | undefined): Promise<void> {
-    const target = this.agent.targets.get(this.name)!,
-      told = new Set(this.#left.map(({ pack }) => pack));
-    const reason = "it was written during the drain: restart all agents with this configuration";
-    const found = new Set(await Array.fromAsync(target.list("packs/"), (key) => packOfKey(key)));
-    if ((await POINTS.numbers(target)).at(-1) !== lastNr) found.add("catalog");
-    // One that is unmounted lists nothing.
-    await requireOwned(this.agent, this.name);
-    for (const pack of found.difference(told)) {
-      if (pack !== null) this.#left.push({ pack, reason, isWaiting: false });
+  /** `lastNr`: of the target's newest point when the drain began. */
+  async #prove(lastNr: number | undefined): Promise<EmptyTarget | null> {
+    const { agent, fence, name } = this;
+    // A process with the old configuration may come back, as `run --once` does from a timer.
+    const hasNewPoint = (await POINTS.numbers(agent.targets.get(name)!)).at(-1) !== lastNr;
+    const found = this.#left.length === 0 && !hasNewPoint
+      ? await EmptyTarget.prove(agent, fence)
+      : [...await findContents(agent, name), ...await findWriters(agent, fence)];
+    if (found instanceof EmptyTarget) return found;
+    const told = new Set(this.#left.map(({ pack }) => pack));
+    if (hasNewPoint && !found.some(({ pack }) => pack === "catalog")) {
+      found.push(writtenMeanwhile("catalog"));
     }
+    for (const left of found) if (!told.has(left.pack)) this.#left.push(left);
+    return null;
   }
 
   /** Returns whether nothing is left to do for it but removing. */

@@ -216,10 +216,10 @@ export class Mending {
     const pack = { ...record, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const finding of this.#with("bad")) {
       const badKey = copies.on(finding.target, record)?.key;
-      const stored = await agent.destinations.repair(finding.target, pack, badKey);
-      if (stored instanceof FsError) continue;
-      await copies.records.setCopy(record, stored.id, stored.copy);
-      finding.result = "repaired";
+      await agent.destinations.repair(finding.target, pack, badKey, async (id, copy) => {
+        await copies.records.setCopy(record, id, copy);
+        finding.result = "repaired";
+      });
     }
   }
 
@@ -253,7 +253,7 @@ export async function mendIncomplete(
     const copies = await Copies.of(agent);
     for (const { ino } of entries) {
       agent.signal.throwIfAborted();
-      // Two jobs that met at a pack would both fetch it, and store it twice on a tape.
+      // Two jobs that met at a pack would both fetch it.
       if (agent.repairing.has(ino)) continue;
       agent.repairing.add(ino);
       using _turn = { [Symbol.dispose]: () => agent.repairing.delete(ino) };

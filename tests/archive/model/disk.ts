@@ -76,7 +76,7 @@ export class ModelDisk {
   /** For each node, the files that its programs have open or mapped for writing. */
   readonly writers = new Set<Set<number>>();
   /** As `SCOPE.INO.BYTE`. */
-  readonly locks = new Set<string>();
+  readonly locks = new Set<{ readonly place: string }>();
   /** Called with what each commit makes durable. */
   /** By their bytes. They refuse nothing here. */
   readonly quotaRules = new Map<string, QuotaRuleVal>();

@@ -240,6 +240,13 @@ export function modelVolume(
     if (disk.life !== life) throw errnoError(ENOTCONN);
     return act();
   };
+  const isLocked = (ino: number, byte: number) =>
+    disk.locks.values().some(({ place }) => place === `${scope}.${ino}.${byte}`);
+  function lock(ino: number, byte: number): AsyncDisposable {
+    const held = { place: `${scope}.${ino}.${byte}` };
+    disk.locks.add(held);
+    return { [Symbol.asyncDispose]: () => Promise.resolve(void disk.locks.delete(held)) };
+  }
   async function each<T, R>(all: readonly T[], act: (one: T) => Promise<R>) {
     const results = [];
     for (const one of all) results.push(await act(one).catch(survivable));
@@ -427,14 +434,10 @@ export function modelVolume(
           failed.push(ino);
         }
       }),
-    lockByte: (ino, byte) =>
-      call("lockByte", () => {
-        const lock = `${scope}.${ino}.${byte}`;
-        disk.locks.add(lock);
-        return { [Symbol.asyncDispose]: () => Promise.resolve(void disk.locks.delete(lock)) };
-      }),
-    isByteLocked: (ino, byte) =>
-      call("isByteLocked", () => disk.locks.has(`${scope}.${ino}.${byte}`)),
+    lockByte: (ino, byte) => call("lockByte", () => lock(ino, byte)),
+    lockByteAlone: (ino, byte) =>
+      call("lockByteAlone", () => isLocked(ino, byte) ? null : lock(ino, byte)),
+    isByteLocked: (ino, byte) => call("isByteLocked", () => isLocked(ino, byte)),
     quotaRules: () => call("quotaRules", () => [...disk.quotaRules.values()]),
     changeQuotaRule: (change, rule) =>
       call("changeQuotaRule", () => {

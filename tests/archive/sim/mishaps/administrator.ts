@@ -113,7 +113,7 @@ export class Administrator {
         assert.ok(has([target, "c"], node), `the drain has cost ${path} a copy`);
       }
       await look();
-      if (done !== null && "left" in done && done.left.length === 0) {
+      if (done !== null && "left" in done && done.empty !== null) {
         delete site.places[target];
         return world.count("targets taken out");
       }

@@ -79,7 +79,7 @@ Deno.test("a drain that only copies takes the new edition of a pack that is repa
   assert.deepEqual([left, y.has(old), y.has(y.packOf("y"), "c")], [[], false, true]);
 });
 
-Deno.test("a copy that another drain has just taken off the destination is made again", async () => {
+Deno.test("a copy that another drain has just taken off the destination is made by the next", async () => {
   for (const keep of [true, false]) {
     const y = await Yard.begin(["a", "b"]), pack = await y.pack("y");
     await y.release();
@@ -89,7 +89,10 @@ Deno.test("a copy that another drain has just taken off the destination is made 
       await drained(y, { target: "b" });
       y.use("b");
     });
-    await drained(y, { to: ["b"], keep }, step);
+    const first = drained(y, { to: ["b"], keep }, step);
+    await (keep ? first : assert.rejects(first, /target b: it was drained/));
+    assert.deepEqual([y.has(pack, "a"), y.has(pack, "b")], [true, false], "b can be taken out");
+    await drained(y, { to: ["b"], keep });
     const { copies } = (await new PackRecords(await y.open()).get(pack))!;
     assert.deepEqual([y.has(pack, "b"), copies.size], [true, keep ? 2 : 1]);
     assert.deepEqual(await y.texts(), textsOf("y"));
