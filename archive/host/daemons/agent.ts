@@ -97,6 +97,8 @@ export class AgentDaemon implements Disposable {
     await using reloader = new Reloader(env, archive);
     await using questions = mount &&
       new QuestionService(this.#forQuestions(), mount, archive.id, monitor);
+    // Whoever reads "serving" may ask at once.
+    await questions?.opened;
     const reloadable = { ...archive, inForce: reloader.inForce };
     await using _requests = mount && new RequestSocket(inBackground(reloadable), mount);
     const reloading = this.#watch.run(env.clock, async (bytes, isAsked) => {

@@ -66,6 +66,10 @@ export class QuestionService implements AsyncDisposable {
     this.#server.setOpen(config.userQuestions);
   }
 
+  get opened(): Promise<void> {
+    return this.#server.opened;
+  }
+
   /** Questions that are being answered go on. */
   reconfigure(config: Config & { readonly path: string }): void {
     this.config = config;

@@ -36,6 +36,8 @@ export class SocketServer implements AsyncDisposable {
   readonly #calls = new Map<Socket, { uid: number; done: Promise<void> }>();
   readonly #timer = setInterval(() => this.setOpen(this.#isOpen), RETRY_MS);
   #isOpen = false;
+  /** Resolves when the last attempt to listen has ended, well or not. */
+  opened: Promise<void> = Promise.resolve();
 
   constructor(private readonly path: string, private readonly protocol: Protocol) {
     this.#server.on("error", this.#warn);
@@ -45,7 +47,7 @@ export class SocketServer implements AsyncDisposable {
   setOpen(isOpen: boolean): void {
     this.#isOpen = isOpen;
     if (isOpen === this.#server.listening) return;
-    if (isOpen) this.#listen().catch(this.#warn);
+    if (isOpen) this.opened = this.#listen().catch(this.#warn);
     else this.#server.close();
   }
 
