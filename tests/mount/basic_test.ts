@@ -27,17 +27,19 @@ const LOOK = `
 
 /**
  * After the last commit, umount(8) waits only a moment for the mount to give its devices up. A mount
- * that still has them must say that it was too slow for that, and is then waited for.
+ * that still has them must say that it was too slow for that, and is then waited for. Returns whether
+ * the devices were free at once.
  */
-async function umountFreeing(v: TestVolume): Promise<void> {
+async function umountFreeing(v: TestVolume): Promise<boolean> {
   const { length } = logOf(v);
   assert.equal((await run("umount", [v.mnt])).code, 0);
-  if (v.servers().length === 0) return;
+  if (v.servers().length === 0) return true;
   await until(
     () => logOf(v).includes("leaves the cluster in the background", length),
     "the log to say so",
   );
   await until(() => v.servers().length === 0, "the devices to be free");
+  return false;
 }
 
 async function lifeOfAVolume(v: TestVolume, type: string): Promise<void> {
@@ -113,8 +115,11 @@ mountTest("mount points may be mount points already, of others", {}, async (v) =
 
 mountTest("a volume on block devices lives over unmounts", { loop: true }, async (v) => {
   await lifeOfAVolume(v, "fuseblk.scoutfs");
-  await v.mount();
-  await umountFreeing(v);
+  for (let tries = 1;; tries++) {
+    await v.mount();
+    if (await umountFreeing(v)) break;
+    assert.ok(tries < 5, "umount never waits until the devices are free");
+  }
 });
 
 mountTest(
