@@ -219,8 +219,13 @@ export class TarListing extends Named implements SourceListing {
     const entry = entryOf(header, this.idOf), type = entry.mode & S_IFMT, { size, at } = header;
     const place = header.ranges === null ? { at } : { member: start };
     const location = type === S_IFREG ? { path, identity, size, ...place } : null;
+    const revision = location ? [identity, `${at}`] : undefined;
     const sql = "INSERT INTO members(isDirectory, entry) VALUES(?, ?)";
-    return this.#tables.run(sql, +(type === S_IFDIR), JSON.stringify({ ...entry, location }));
+    return this.#tables.run(
+      sql,
+      +(type === S_IFDIR),
+      JSON.stringify({ ...entry, location, revision }),
+    );
   }
 
   #linked({ linkPath }: TarHeader): number {

@@ -136,8 +136,8 @@ export function isAsImported(info: InodeInfo, path: string): boolean {
 
 /** Whether the revision has moved for a reason that only the contents can tell. */
 export const mayBeRewritten = ({ revision, contents }: Baseline, source: Baseline): boolean =>
-  revision !== undefined && revision[0] !== EXACT && contents === source.contents &&
-  revision[0] === source.revision?.[0] && revision[1] !== source.revision[1];
+  source.revision !== undefined && source.revision[0] !== EXACT && contents === source.contents &&
+  `${revision}` !== `${source.revision}`;
 
 /** `source` is what `baselineOf` gives now. `isRewritten`: what a comparison of the contents has shown. */
 export function changesOf(
@@ -151,8 +151,10 @@ export function changesOf(
     (base.version ?? `${info.dataVersion}`) !== `${info.dataVersion}`;
   const [of, at] = base.revision ?? [];
   // Nothing else explains the new revision, so it may have been rewritten with its size and mtime.
-  isRewritten ??= source.revision?.[0] === of && source.revision?.[1] !== at &&
-    (of === EXACT || source.access === base.access && source.attributes === base.attributes);
+  isRewritten ??= at !== undefined && source.revision?.[1] !== at &&
+    (source.revision?.[0] === EXACT ||
+      source.revision?.[0] === of && source.access === base.access &&
+        source.attributes === base.attributes);
   const sideOf = (aspect: keyof Aspects, inVolume = false, inSource = false): Side => {
     const hasVolume = inVolume || (base[aspect] ?? volume[aspect]) !== volume[aspect];
     const hasSource = inSource || base[aspect] !== source[aspect];

@@ -196,7 +196,8 @@ export class Files {
       if (successor === null) making.problem(file.path, CONFLICT);
       return successor;
     }
-    const isOpen = base.isAdopted && !base.isCompared && base.version === `${found.dataVersion}`;
+    const isOpen = base.isAdopted && (!base.isCompared || mayBeRewritten(base, file.baseline)) &&
+      base.version === `${found.dataVersion}`;
     const isSame = isOpen ? await this.#compare(file, found) : base.isCompared;
     if (isSame === false) return making.problem(file.path, OTHER_CONTENTS), null;
     const baseline = { ...renewed(base, file.baseline), isCompared: isSame };
@@ -228,7 +229,8 @@ export class Files {
   /** Undefined if there is no doubt, or the volume no longer has what could be compared. */
   async #isRewritten({ baseline, origin }: WantedFile, found: InodeInfo, base: Baseline) {
     if (!mayBeRewritten(base, baseline)) return undefined;
-    if (origin === null) return false;
+    const own = originOf(found);
+    if (origin === null || own !== null && haveSameContents(own, origin)) return false;
     if (changesOf(base, found, base).contents !== "none") return undefined;
     return !await this.#hasContents(found, origin);
   }

@@ -94,6 +94,15 @@ allClear<Case>("the source can go", test, {
       assert.match(`${await rig.import(source)}`, /^in\/c: exists with another size/);
       await endsWith(rig, "other_import", "problems");
     }),
+    ...each(["src", ...FILES], "its twin differs only in contents", async (rig, source) => {
+      await rig.import(source);
+      await rig.once();
+      repack(rig, `mv src first; cp -a first src; ${ROT} src/a`);
+      for (const _ of [1, 2]) assert.deepEqual(await rig.import(source), []);
+      await endsWith(rig, "can go");
+      await rig.stage();
+      assert.equal(rig.text("in/a"), "text of A\n");
+    }),
     async "a similar delivery would replace a file that has no copy"(rig) {
       await rig.import("x.zip");
       repack(rig, "echo another one >src/c");

@@ -57,7 +57,7 @@ const files = fc.dictionary(
 );
 const cases = fc.record({
   files,
-  harm: fc.constantFrom("flip", "cut", "zeros", "exchange", "swap"),
+  harm: fc.constantFrom("flip", "cut", "zeros", "exchange", "swap", "twin"),
   where: fc.noBias(fc.nat(1 << 20)),
   /** What a swapped source has instead, or besides. */
   others: files,
@@ -65,9 +65,14 @@ const cases = fc.record({
 });
 type Case = typeof cases extends fc.Arbitrary<infer T> ? T : never;
 
-function make(rig: ImportRig, { pack }: Kind, files: Case["files"]): void {
+function make(
+  rig: ImportRig,
+  { pack }: Kind,
+  files: Case["files"],
+  spell = (word: string) => word,
+): void {
   const writes = Object.entries(files).map(([path, [word, times]]) =>
-    `mkdir -p $(dirname ${path}); printf '${word.repeat(times)}' >${path}`
+    `mkdir -p $(dirname ${path}); printf '${spell(word).repeat(times)}' >${path}`
   );
   rig.sh(`rm -rf tree source; mkdir -p tree/void; cd tree; ${writes.join("; ")}; ln -s a link
     find . -exec touch -h -d @1000000000 {} +; ${pack}`);
@@ -75,6 +80,7 @@ function make(rig: ImportRig, { pack }: Kind, files: Case["files"]): void {
 
 function harm(rig: ImportRig, kind: Kind, { files, others, harm, where }: Case): void {
   if (harm === "swap") return make(rig, kind, where % 2 ? others : { ...files, ...others });
+  if (harm === "twin") return make(rig, kind, files, (word) => word.toUpperCase());
   const all = rig.place.files("source");
   const path = `${rig.place.dir}/source/${all[where % all.length]}`.replace(/\/$/, "");
   const bytes = Deno.readFileSync(path), at = where % Math.max(1, bytes.length);
