@@ -56,7 +56,8 @@ function agentCommands(c: Command, perform: Perform): void {
     .option("--spool <path>", "with --mount: a local directory for work in progress")
     .option(
       "--replace <target>",
-      "this target is lost: label its empty replacement, to be refilled",
+      "this target is lost: label its empty replacement, to be refilled; may be repeated",
+      repeated,
     )
     .option("--format <number>", "of a new archive: 1 or 2 for older agents (default: 3)")
     .option(...DRY_RUN)
@@ -189,7 +190,7 @@ function catalogCommands(c: Command, perform: Perform): void {
   const catalog = () => import("./archive/catalog.ts");
   c.command("versions").description("List the archived versions of a path").argument("<path>")
     .action((path) => perform(async (r) => (await catalog()).versions(r, path)));
-  c.command("restore").description("Bring back files, trees or the volume; nothing is replaced")
+  c.command("restore").description("Bring back files, trees or the volume; users' changes stay")
     .argument("[path...]")
     .option("--all", "the whole volume")
     .option(...FILES_FROM)
@@ -230,6 +231,11 @@ function catalogCommands(c: Command, perform: Perform): void {
     .option("--s3 <url>", "of the target, if that is a bucket")
     .option("--credentials <file>", "with --s3: the file with the bucket's keys")
     .option("--encrypt <file>", "a secret key, if the target is encrypted")
+    .option(
+      "--writers <key>",
+      "with --encrypt: the public key of a lost key of the agent; may be repeated",
+      repeated,
+    )
     .option("--compress", "the target is compressed")
     .option("--number <number>", "an earlier configuration; default: the last")
     .action((o) =>

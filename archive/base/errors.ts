@@ -53,6 +53,17 @@ export class ColdError extends TargetError {
   }
 }
 
+/** The target was written with a setting that its configuration lacks. `writer` is a public key. */
+export class SettingError extends TargetError {
+  constructor(
+    target: string,
+    message: string,
+    readonly lacks: "encoding" | "compression" | { readonly writer: string },
+  ) {
+    super(target, "foreign", message);
+  }
+}
+
 /** The source of an import cannot be read now, which says nothing of the file at hand. */
 export class SourceAwayError extends FsError {
   override readonly name = "SourceAwayError";

@@ -42,7 +42,8 @@ export function configBytes(path: string): Uint8Array {
     return Deno.readFileSync(runtimePath(path));
   } catch (e) {
     const errno = errnoOfCall(e);
-    const hint = "; `scoutfs archive init --mount PATH --directory PATH` writes one";
+    const hint = "; `scoutfs archive init --mount PATH --directory PATH` writes one, and " +
+      "`scoutfs archive recover-config` prints one that is lost";
     throw new FsError(errno, `${path}: ${strerror(errno)}${errno === ENOENT ? hint : ""}`);
   }
 }

@@ -123,6 +123,10 @@ export async function restorePaths(
   if (pointTime !== null) parts[0] += ` as of ${timeText(pointTime)}`;
   if (present > 0) parts.push(`${present} already there`);
   if (uncompared > 0) parts.push(`${uncompared} there but not compared`);
+  if (result.changedSince > 0) parts.push(`${result.changedSince} left as users have changed them`);
+  if (result.unreadTargets.length > 0) {
+    parts.push(`without reading ${result.unreadTargets.join(" and ")}`);
+  }
   if (problems > 0) parts.push(counted(problems, "problem"));
   report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
   if (dropped?.seen === null) {
@@ -131,9 +135,12 @@ export async function restorePaths(
     );
   } else if (dropped !== null && !dryRun) {
     if (problems === 0) await settleDropped(await openArchive(env), dropped.seen);
-    else {report.note(
+    else {
+      report.note("move aside each file that exists under such a name, and repeat this command");
+      report.note(
         "nothing is reclaimed until the rest is restored too, or given up with `scoutfs archive reclaim --give-up-dropped`",
-      );}
+      );
+    }
   }
   if (result.needsAdopt && !result.awaitsShares && !dryRun) {
     report.note(

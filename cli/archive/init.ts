@@ -19,7 +19,7 @@ interface InitOptions extends DryRun {
   readonly mount?: string;
   readonly directory?: string;
   readonly spool?: string;
-  readonly replace?: string;
+  readonly replace?: readonly string[];
   readonly format?: string;
 }
 
@@ -84,7 +84,11 @@ function writeNew(path: string, text: string): boolean {
   throw invalidValue(`${path} exists: edit it, and run init without --mount and --directory`);
 }
 
-async function initialize(env: HostEnv, replace?: string, format?: number): Promise<string> {
+async function initialize(
+  env: HostEnv,
+  replace: readonly string[],
+  format?: number,
+): Promise<string> {
   using trial = env.spool.create();
   await trial.write(new Uint8Array(1), 0);
   const archive = await initArchive(env, replace, format);
@@ -97,7 +101,7 @@ async function initialize(env: HostEnv, replace?: string, format?: number): Prom
 
 export async function init(
   report: Report,
-  { mount, directory, spool, replace, format, dryRun }: InitOptions,
+  { mount, directory, spool, replace = [], format, dryRun }: InitOptions,
 ): Promise<void> {
   if (format !== undefined && !(/^[1-9]$/.test(format) && +format <= NEWEST_FORMAT)) {
     throw invalidValue(`--format ${format}: the formats are 1 to ${NEWEST_FORMAT}`);
@@ -108,9 +112,8 @@ export async function init(
     throw new UsageError("writing a configuration needs both --mount and --directory");
   }
   const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
-  if (replace !== undefined && !config.targets.has(replace)) {
-    throw invalidValue(`${path} has no target ${replace}`);
-  }
+  const unknown = replace.find((name) => !config.targets.has(name));
+  if (unknown !== undefined) throw invalidValue(`${path} has no target ${unknown}`);
   await using env = await openEnv(config, report.monitor);
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
   if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));

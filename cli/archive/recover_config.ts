@@ -2,6 +2,7 @@
 
 import { resolve } from "node:path";
 import { stringify } from "smol-toml";
+import { SettingError, survivable } from "../../archive/base/errors.ts";
 import type { Target } from "../../archive/base/target.ts";
 import { labelNumbers } from "../../archive/stored/catalog/documents.ts";
 import { type Config, parseConfig } from "../../archive/base/policy/config.ts";
@@ -21,19 +22,27 @@ interface Options {
   readonly s3?: string;
   readonly credentials?: string;
   readonly encrypt?: string;
+  readonly writers?: readonly string[];
   readonly compress?: boolean;
   readonly number?: string;
 }
 
 /** Of the one target that the options name; null if they name none. */
-function configOf({ directory, s3, credentials, encrypt, compress }: Options): Config | null {
+function configOf(
+  { directory, s3, credentials, encrypt, writers, compress }: Options,
+): Config | null {
   if (directory === undefined && s3 === undefined) {
-    if ((credentials ?? encrypt ?? compress) === undefined) return null;
+    if ((credentials ?? encrypt ?? writers ?? compress) === undefined) return null;
     throw new UsageError("name the target with --directory or --s3");
   }
   const paths = Object.entries({ directory, credentials, encrypt })
     .map(([key, path]) => [key, path && resolve(path)]);
-  const given = { ...Object.fromEntries(paths), s3, compress: compress ? "zstd" : undefined };
+  const given = {
+    ...Object.fromEntries(paths),
+    s3,
+    writers,
+    compress: compress ? "zstd" : undefined,
+  };
   const text = stringify({ mount: "/nonexistent", target: { given } });
   return parseConfig("the options", bytesOfText(text), uidOf);
 }
@@ -47,20 +56,40 @@ async function storedOn(target: Target, number: string | undefined) {
   return { ...await CONFIGURATIONS.read(target, nr), nr, last };
 }
 
+/** Whoever names the target by options has no configuration to put a setting into. */
+function inTermsOfOptions({ lacks, errno }: SettingError): FsError {
+  const text = lacks === "encoding"
+    ? "the target is encrypted or compressed: add `--encrypt FILE` with a secret key, or `--compress`"
+    : lacks === "compression"
+    ? "the target is compressed: add `--compress`"
+    : `the target was written with another key: if it was yours, add \`--writers ${lacks.writer}\`; ` +
+      "if not, the target is forged";
+  return new FsError(errno, text);
+}
+
+/** Of several targets any may be lost, or may have missed the last change. */
 export async function recoverConfig(report: Report, options: Options): Promise<void> {
-  const config = configOf(options) ?? readConfig(report.options.config);
-  await using env = openTargets(config, report.monitor);
+  const given = configOf(options), failures: FsError[] = [], found = [];
+  await using env = openTargets(given ?? readConfig(report.options.config), report.monitor);
   for (const target of env.targets.values()) {
-    const stored = await storedOn(target, options.number);
-    if (stored === null) continue;
-    const { nr, last, time } = stored;
-    // Once more, since whoever can write to the target can have made it.
-    const text = portableText(new TomlDocument(CONFIGURATIONS.key(nr), bytesOfText(stored.text)));
-    const head = `# Configuration ${nr} of ${last}, stored at ${
-      timeText(time)
-    }. Read it before you use it.`;
-    return report.result({ number: nr, last, time, text }, head, ...text.trimEnd().split("\n"));
+    const stored = await storedOn(target, options.number).catch(survivable);
+    if (stored instanceof SettingError && given !== null) throw inTermsOfOptions(stored);
+    if (stored instanceof FsError) failures.push(stored);
+    else if (stored !== null) found.push(stored);
   }
-  const why = "it is not the archive's, has no catalog, or only an older scoutfs has written to it";
-  throw new FsError(ENOENT, `no configuration is stored there: ${why}`);
+  // Each target has numbers of its own, so `--number` means those of the first.
+  const [stored] = options.number === undefined ? found.sort((a, b) => b.time - a.time) : found;
+  if (stored === undefined) {
+    const why =
+      "it is not the archive's, has no catalog, or only an older scoutfs has written to it";
+    const message = failures.map((e) => e.message).join("; ");
+    throw new FsError(ENOENT, message || `no configuration is stored there: ${why}`);
+  }
+  for (const { message } of failures) report.note(`warning: ${message}`);
+  const { nr, last, time } = stored;
+  // Once more, since whoever can write to the target can have made it.
+  const text = portableText(new TomlDocument(CONFIGURATIONS.key(nr), bytesOfText(stored.text)));
+  const head = `# Configuration ${nr} of ${last}, stored at ${timeText(time)}.`;
+  const lines = [`${head} Read it before you use it.`, ...text.trimEnd().split("\n")];
+  report.result({ number: nr, last, time, text }, ...lines);
 }

@@ -2,7 +2,7 @@
 
 import { EFBIG } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { TargetError } from "../../base/errors.ts";
+import { SettingError } from "../../base/errors.ts";
 import { ENCODED_LABEL } from "../../base/format.ts";
 import type { Target } from "../../base/target.ts";
 import { isCount, isId, isListOf, isText } from "../../base/json.ts";
@@ -106,7 +106,7 @@ export async function labelNumbers(target: Target): Promise<number[]> {
   if (!numbers.includes(ENCODED_LABEL)) return numbers;
   const advice = "configure it so again; to convert a target, drain it onto a new one";
   const why = `it was begun with \`encrypt\` or \`compress\`: ${advice}`;
-  throw new TargetError(target.name, "foreign", why);
+  throw new SettingError(target.name, why, "encoding");
 }
 
 export async function readLabelling(target: Target): Promise<Labelling> {

@@ -34,6 +34,10 @@ export interface HomeValues {
   [key: `configuration.${string}`]: string;
   /** By target id: its listing's checksum at the last `restore --all`; empty if one is due. */
   [key: `restored.${string}`]: string;
+  /** By era: the ids of the last points that this volume wrote in it (restore/own_eras.ts). */
+  [key: `ended.${number}`]: readonly string[];
+  /** By era: it has packs that another copy of this volume has stored. */
+  [key: `forked.${number}`]: true;
   /** By its number: the share of a `restore --all` that has ended last (restore/shares.ts). */
   [key: `share.${number}`]: { readonly plan: string; readonly isWhole: boolean };
 

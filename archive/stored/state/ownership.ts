@@ -137,10 +137,10 @@ async function requireLabelled(archive: Archive, target: Target, id: string | nu
   const { label, isDamaged } = await readLabelling(target);
   if (isDamaged) throw damagedLabel(target);
   if (label === null) {
-    throw foreign(
-      target,
-      "it has no label: is it mounted? If it is new, run `scoutfs archive init`",
-    );
+    const advice = id === null
+      ? "If it is new, run `scoutfs archive init`"
+      : `If it is lost, run \`scoutfs archive init --replace ${target.name}\``;
+    throw foreign(target, `it has no label: is it mounted? ${advice}`);
   }
   await requireOwnLabel(archive, target, label);
   if (label.target !== id) {
@@ -236,34 +236,46 @@ export async function requireOursOrEmpty(archive: Archive, target: Target): Prom
   return found;
 }
 
-/**
- * A target that had copies and shows no label may only be unmounted. It is begun anew when that was
- * asked for, and its packs then lack a copy.
- */
-async function giveUpCopies(archive: Archive, target: Target, isWanted: boolean): Promise<void> {
-  const id = await archive.home.get(`target.${target.name}`);
-  const records = new PackRecords(archive),
-    advice = `scoutfs archive init --replace ${target.name}`;
-  for await (const record of id === null ? [] : records.all()) {
-    const copy = record.copies.get(id!);
-    if (copy === undefined) continue;
-    if (!isWanted) {
-      throw foreign(
-        target,
-        `its copies are not there: is it mounted? If they are lost, run \`${advice}\``,
-      );
-    }
-    await records.setCopy(record, id!, { ...copy, state: "bad" });
+/** The volume's records of the copies on the place that has this name. */
+async function* copiesOn(archive: Archive, { name }: Target) {
+  const id = await archive.home.get(`target.${name}`);
+  if (id === null) return;
+  for await (const record of new PackRecords(archive).all()) {
+    const copy = record.copies.get(id);
+    if (copy !== undefined) yield { record, id, copy };
   }
 }
 
+async function hadCopies(archive: Archive, target: Target): Promise<boolean> {
+  for await (const _ of copiesOn(archive, target)) return true;
+  return false;
+}
+
+async function giveUpCopies(archive: Archive, target: Target): Promise<void> {
+  const records = new PackRecords(archive);
+  for await (const { record, id, copy } of copiesOn(archive, target)) {
+    await records.setCopy(record, id, { ...copy, state: "bad" });
+  }
+}
+
+const namesOf = (targets: readonly Target[]) => targets.map(({ name }) => name).join(" and ");
+
+/** A target that had copies and shows no label may only be unmounted, so it is never replaced unasked. */
+function absence(absent: readonly Target[], replaced: readonly Target[]): TargetError {
+  const [first, ...others] = absent, options = absent.map(({ name }) => `--replace ${name}`);
+  const also = others.length > 0 ? `, nor those of ${namesOf(others)}` : "";
+  const advice = `If they are lost, run \`scoutfs archive init ${options.join(" ")}\``;
+  const done = replaced.length > 0 ? `. Replaced so far: ${namesOf(replaced)}` : "";
+  return foreign(first, `its copies are not there${also}: is it mounted? ${advice}${done}`);
+}
+
 /**
- * Can be repeated, also to add a target. `replace`: the name of one that was lost. `format`: of a new
- * archive.
+ * Can be repeated, also to add a target. `replace`: the names of those that were lost. They are replaced
+ * even if others are away, which is then still a failure. `format`: of a new archive.
  */
 export async function initArchive(
   env: ArchiveEnv,
-  replace?: string,
+  replace: readonly string[] = [],
   format?: number,
 ): Promise<Archive> {
   const home = await Home.make(env.volume), known = await home.get("id");
@@ -273,19 +285,23 @@ export async function initArchive(
     throw new FsError(EINVAL, `${what}, which only \`scoutfs archive upgrade\` changes`);
   }
   // All are tried first: a volume that is refused must stay free to restore their archive.
-  const labelled = new Map<string, string>(), empty: Target[] = [];
+  const labelled = new Map<string, string>(), empty: Target[] = [], absent: Target[] = [];
   for (const target of env.targets.values()) {
     const found = await requireOursOrEmpty(archive, target).catch((e) => {
       // A place that is not there yet is made next.
       if (!isTargetFailure(e, "missing") && !isTargetFailure(e, "unavailable")) throw e;
     });
     if (found?.label) requireDistinct(labelled, target, found.label.target);
-    else if (target.name === replace) empty.push(target);
-    else await giveUpCopies(archive, target, false);
+    else if (replace.includes(target.name)) empty.push(target);
+    else if (await hadCopies(archive, target)) absent.push(target);
+  }
+  if (absent.length > 0 && empty.length === 0) throw absence(absent, []);
+  const present = [...env.targets.values()].filter((target) => !absent.includes(target));
+  for (const target of present) {
     await target.prepare();
     await requireOursOrEmpty(archive, target);
   }
-  for (const target of empty) await giveUpCopies(archive, target, true);
+  for (const target of empty) await giveUpCopies(archive, target);
   await setRootOnly(env, known === null);
   if (known === null) {
     await home.set("format", format ?? NEWEST_FORMAT);
@@ -293,12 +309,13 @@ export async function initArchive(
     await home.set("id", archive.id);
   }
   const names = new Map<string, string>();
-  for (const target of env.targets.values()) {
+  for (const target of present) {
     const found = await requireOursOrEmpty(archive, target);
     const id = found.label?.target ?? await claim(archive, target, found);
     requireDistinct(names, target, id);
     await home.set(`target.${target.name}`, id);
   }
   await env.volume.sync();
+  if (absent.length > 0) throw absence(absent, empty);
   return archive;
 }

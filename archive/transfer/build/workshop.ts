@@ -68,10 +68,10 @@ type OnRefusal = (why: string, ino: number) => unknown;
 
 const closedMode = (mode: number): number => mode & ~0o6077;
 
-/** For a file that gets its data at once. */
+/** For a file that gets its data at once, or takes the place of another. */
 interface Filling {
   /** Writes the data, and returns further attributes. */
-  fill(link: Link, ino: number): Promise<NewXattr[]>;
+  fill?(link: Link, ino: number): Promise<NewXattr[]>;
   /** Removes what has its name, when all else is done. */
   makeRoom(): Promise<void>;
 }
@@ -125,10 +125,10 @@ export class Workshop {
       await volume.remove(link).catch(survivable);
       throw e;
     };
-    const more = await filling?.fill(link, ino).catch(discard);
+    const more = await filling?.fill?.(link, ino).catch(discard);
     const { project, crtime, ...usual } = changesOf(inode);
     // These cost an ioctl. A file that is filled is born now, and all in this directory has no project.
-    const rare = filling && project === 0n ? {} : { project, crtime };
+    const rare = filling?.fill && project === 0n ? {} : { project, crtime };
     await volume.setFields(ino, { ...offline && { offline }, ...usual, ...rare });
     // Attributes follow the owner, whose change would remove capabilities.
     const dataSeq = offline ? (await describeOne(volume, ino)).dataSeq : 0;

@@ -112,7 +112,20 @@ export class LateHistories {
   }
 }
 
-const contentsKeyOf = ({ record: { mode, target, rdev }, pieces }: Item): string =>
+/**
+ * Whether the volumes after the era have never known the item's contents, as when its target was away
+ * during their restore. Their own file of that name then does not supersede it.
+ */
+export function wasNeverSeen({ history }: Inventory, era: number, { pieces }: Item): boolean {
+  const { eras } = history.points, volume = eras.get(era)?.last.volume;
+  const later = [...eras].filter(([other]) => other > era);
+  const isSeen = (pack: string) =>
+    later.some(([other]) => history.holders(other, recordPathOf(pack)).length > 0);
+  return later.some(([, { last }]) => last.volume !== volume) &&
+    pieces !== null && !pieces.every(({ pack }) => isSeen(pack));
+}
+
+export const contentsKeyOf = ({ record: { mode, target, rdev }, pieces }: Item): string =>
   JSON.stringify([mode & S_IFMT, target, rdev, pieces?.map(dataKeyOf)]);
 
 export const haveSameContents = (a: Item, b: Item): boolean =>

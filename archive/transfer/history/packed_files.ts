@@ -84,6 +84,8 @@ export class PackedFiles {
   readonly eras: Set<number>;
   /** The packs whose manifests could not be read, and may be at another try. */
   readonly unread: KnownPack[] = [];
+  /** The eras of the loaded packs that no point has a record of, by their ids. */
+  readonly unrecorded = new Map<string, number>();
   readonly #entries: EntryTables;
   readonly #loaded = new Set<string>();
   #loadedSince = Infinity;
@@ -139,6 +141,7 @@ export class PackedFiles {
         .catch((e) => mayThaw && isUnrecorded ? orderThaw(env, e) : Promise.reject(e));
       if (pack.facts === null) this.from.packs.setFacts(facts);
       this.eras.add(manifest.head.era);
+      if (isUnrecorded) this.unrecorded.set(pack.id, manifest.head.era);
       this.#insert(timedEntries(manifest));
     } catch (e) {
       if (e instanceof ForeignPackError) return;

@@ -74,6 +74,10 @@ export interface RestoreResult {
   readonly present: number;
   /** Files that are there and seem the same, but have no checksum to be compared with. */
   readonly uncompared: number;
+  /** Names that an earlier restore has brought, and that users have deleted, renamed or changed since. */
+  readonly changedSince: number;
+  /** The targets that could not be read. They may have further files, and newer contents. */
+  readonly unreadTargets: readonly string[];
   /** Unless it is 0, the command fails. */
   readonly problems: number;
   /** The targets are another volume's, and are only read until `adopt`. */

@@ -32,6 +32,7 @@ export interface PlannedDirectory {
   readonly path: string;
   /** Null: only the paths of files tell of it. */
   readonly item: Item | null;
+  readonly era: number;
   readonly share: number;
   /** Whether it was looked for in the volume, and made if it was missing. */
   readonly isTaken: boolean;
@@ -46,9 +47,14 @@ export interface PlannedFile {
   readonly paths: readonly string[];
 }
 
+export interface FileOfEra extends PlannedFile {
+  readonly era: number;
+}
+
 interface Row {
   id: number;
   path: string;
+  era: number;
   item: string | null;
   inode: string | null;
   isDir: number;
@@ -65,6 +71,7 @@ const directoryOf = (row: Row): PlannedDirectory => ({
   id: row.id,
   path: unescaped(row.path),
   item: row.item && JSON.parse(row.item),
+  era: row.era,
   share: row.share,
   isTaken: row.taken === 1,
   ino: row.ino,
@@ -87,7 +94,7 @@ export class Plan {
     tables.define(`
       CREATE TABLE plan (id INTEGER PRIMARY KEY, path TEXT UNIQUE, up INT, isDir INT,
         provisional INT, inode TEXT, bytes REAL, share INT DEFAULT ${JOINT}, taken INT DEFAULT 0,
-        walkedFor INT, ino INT, unfinished INT DEFAULT 0, item TEXT);
+        walkedFor INT, ino INT, unfinished INT DEFAULT 0, era INT, item TEXT);
       CREATE INDEX plan_by_inode ON plan (inode);
       CREATE INDEX plan_by_parent ON plan (up, isDir)`);
   }
@@ -109,6 +116,12 @@ export class Plan {
     return JSON.parse(this.#find(path)?.item ?? "null");
   }
 
+  /** The file that an era after this one has put at the path for good, if any. */
+  laterFileAt(path: string, era: number): Item | null {
+    const row = this.#find(path);
+    return row && row.era > era && !row.isDir && !row.provisional ? JSON.parse(row.item!) : null;
+  }
+
   isProvisional(path: string): boolean {
     return this.#find(path)?.provisional === 1;
   }
@@ -128,14 +141,16 @@ export class Plan {
     for (const { pack } of item?.pieces ?? []) this.packs.add(pack);
     const inode = item && inodeKeyOf(era, item);
     const fields = [
+      era,
       +isDir,
       +isProvisional,
       inode,
       item && bytesOf(item),
       item && JSON.stringify(item),
     ];
-    const sql = `INSERT OR REPLACE INTO plan (id, path, up, isDir, provisional, inode, bytes, item)
-      VALUES (?, ?, ?, ?, ?, ?, ?, ?)`;
+    const sql = `INSERT OR REPLACE INTO plan
+      (id, path, up, era, isDir, provisional, inode, bytes, item)
+      VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`;
     this.tables.run(sql, had?.id ?? null, escaped(path), up, ...fields);
     return true;
   }
@@ -204,20 +219,22 @@ export class Plan {
   }
 
   /** Batches of the share's files with a name in `dir`, without those that were taken before. */
-  *takeFilesIn(dir: PlannedDirectory, share: number): Generator<PlannedFile[]> {
-    const sql = `SELECT id, path, item,
+  *takeFilesIn(dir: PlannedDirectory, share: number): Generator<FileOfEra[]> {
+    const sql = `SELECT id, path, era, item,
         (SELECT inode FROM plan AS same WHERE same.inode = plan.inode AND same.id != plan.id) AS inode
       FROM plan WHERE up = ? AND isDir = 0 AND share = ? AND NOT taken`;
     // A file with one name is met only once, so that it needs no mark.
     for (const rows of this.tables.pages<Row>(sql, "id", dir.id, share)) {
-      yield rows.flatMap(({ path, item, inode }) =>
-        inode === null ? { item: JSON.parse(item!), paths: [unescaped(path)] } : this.#take(inode)
+      yield rows.flatMap(({ path, era, item, inode }) =>
+        inode === null
+          ? { era, item: JSON.parse(item!), paths: [unescaped(path)] }
+          : this.#take(inode)
       );
     }
   }
 
   /** The file at `path`, unless it is another share's or was taken before. */
-  takeFileAt(path: string, share: number): PlannedFile[] {
+  takeFileAt(path: string, share: number): FileOfEra[] {
     const row = this.#find(path)!, isMet = this.#wasWalked(parentOf(path), share);
     return row.share === share && !isMet ? this.#take(row.inode!) : [];
   }
@@ -227,12 +244,13 @@ export class Plan {
     return this.tables.one(sql, escaped(path), share) !== undefined;
   }
 
-  #take(inode: string): PlannedFile[] {
-    const sql = "SELECT path, item FROM plan WHERE inode = ? AND NOT taken ORDER BY id";
+  #take(inode: string): FileOfEra[] {
+    const sql = "SELECT path, era, item FROM plan WHERE inode = ? AND NOT taken ORDER BY id";
     const rows = this.tables.all<Row>(sql, inode);
     if (rows.length === 0) return [];
     this.tables.run("UPDATE plan SET taken = 1 WHERE inode = ?", inode);
-    return [{ item: JSON.parse(rows[0].item!), paths: rows.map(({ path }) => unescaped(path)) }];
+    const [{ era, item }] = rows;
+    return [{ era, item: JSON.parse(item!), paths: rows.map(({ path }) => unescaped(path)) }];
   }
 
   #find(path: string): Row | undefined {

@@ -4,11 +4,11 @@ import { gapText } from "../../stored/catalog/gaps.ts";
 import { spellingOf } from "../../base/lists.ts";
 import type { TimeZone } from "../../base/policy/times.ts";
 import type { Point } from "../history/history.ts";
-import type { Reading } from "../history/inventory.ts";
+import type { Inventory, Reading } from "../history/inventory.ts";
 import { LateHistories } from "../history/late_history.ts";
 import { consult, type Consulted } from "../history/load.ts";
 import { Plan } from "./plan.ts";
-import { planInode, type Planning, planPath } from "./planner.ts";
+import { type OwnEras, planInode, type Planning, planPath } from "./planner.ts";
 import type { RestoreRequest } from "../history/results.ts";
 
 const STEPS_PER_PAUSE = 4096;
@@ -60,6 +60,7 @@ export function planPaths(
   reading: Reading,
   paths: readonly string[],
   request: Pick<RestoreRequest, "at" | "from" | "lastStates" | "spellings">,
+  findOwnEras?: (inventory: Inventory) => Promise<OwnEras | undefined>,
 ): Promise<Consulted<{ plan: Plan; pointTime: number | null }>> {
   const { env } = reading;
   const replays = paths.includes("") || request.from !== undefined;
@@ -68,7 +69,8 @@ export function planPaths(
     // Planning waits for nothing, and would keep signals and the progress line waiting.
     const pause = () => ++phase.count % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
     const plan = new Plan(inventory.tables), late = new LateHistories(inventory, tell);
-    const planning = { inventory, plan, late, at: request.at, tell, pause };
+    const ownEras = await findOwnEras?.(inventory);
+    const planning = { inventory, plan, late, ownEras, at: request.at, tell, pause };
     return { plan, pointTime: await planAll(planning, paths, env.zone, request) };
   });
 }

@@ -11,7 +11,12 @@ import { isInHome } from "../../stored/state/home.ts";
 import { isDirectory, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
 import type { History, Point } from "../history/history.ts";
 import type { Inventory, Item } from "../history/inventory.ts";
-import { haveSameContents, type LateHistories, type LateHistory } from "../history/late_history.ts";
+import {
+  haveSameContents,
+  type LateHistories,
+  type LateHistory,
+  wasNeverSeen,
+} from "../history/late_history.ts";
 import type { PackedVersion } from "../history/packed_files.ts";
 import { isWithin, join, nameOf, parentOf } from "../history/paths.ts";
 import type { Plan } from "./plan.ts";
@@ -20,10 +25,18 @@ import type { Tell } from "../history/results.ts";
 
 const LOST = "lost+found";
 
+export interface OwnEras {
+  /** The eras whose restore points add nothing: the volume has their files, or users have deleted them. */
+  readonly own: ReadonlySet<number>;
+  /** Those of them with packs that the volume does not know, which add their files. */
+  readonly forked: ReadonlySet<number>;
+}
+
 export interface Planning {
   readonly inventory: Inventory;
   readonly plan: Plan;
   readonly late: LateHistories;
+  readonly ownEras?: OwnEras | undefined;
   readonly at: number | undefined;
   readonly tell: Tell;
   /** Called between small steps. */
@@ -64,8 +77,13 @@ async function planEras(planning: Planning, path: string): Promise<Point[]> {
       !point.partial && (type !== null || at !== undefined)
     ) break;
   }
+  let isPartial = used.at(-1)?.partial === true;
   while (at === undefined && era !== undefined && (era = before(era)) !== undefined) {
     const late = planning.late.of(era), point = history.points.eras.get(era)?.last;
+    if (isPartial && late === null) {
+      await new EraPlanner(planning, era, point, path, { isOnlyCompared: true }).run();
+    }
+    isPartial &&= point?.partial ?? true;
     if (late === null) continue;
     await new EraPlanner(planning, era, point, path, { late }).run();
     if (late.hasPoints) used.push(point!);
@@ -96,7 +114,7 @@ function lastWith(history: History, era: number, path: string): Point | undefine
   return history.points.at(Math.min(until - 1, points.last.nr));
 }
 
-const lostPathOf = (path: string, { record }: Item): string =>
+export const lostPathOf = (path: string, { record }: Item): string =>
   `${LOST}/#${record.ino}/${nameOf(path)}`;
 
 interface Choice {
@@ -104,6 +122,8 @@ interface Choice {
   readonly ino?: number;
   /** A later era is planned already, and only this is added to it. */
   readonly late?: LateHistory;
+  /** A later era has a file at the path, and this one can only tell of contents that it never saw. */
+  readonly isOnlyCompared?: boolean;
 }
 
 class EraPlanner {
@@ -123,8 +143,16 @@ class EraPlanner {
       this.#history.points.at(point.nr + 1)?.era === era;
   }
 
+  get #isOwn(): boolean {
+    return this.planning.ownEras?.own.has(this.era) === true;
+  }
+
   async run(): Promise<void> {
     const { point, path, choice: { ino } } = this, { plan, at, tell } = this.planning;
+    if (this.#isOwn) {
+      plan.add("", 0, null, true);
+      if (!this.planning.ownEras!.forked.has(this.era)) return;
+    }
     const named = ino === undefined ? null : this.#history.recordAt(point!, ino);
     const found = named === null ? this.#find(path) : { record: named, isFormer: false };
     const top = found?.record ?? null;
@@ -135,7 +163,7 @@ class EraPlanner {
     await this.#addPacked((version) => isAll || this.#isNew(version) && !this.#isRecorded(version));
     if (point === undefined) return;
     if (path === "") {
-      plan.add("", this.era, top && { record: top, pieces: [] }, point.partial);
+      if (!this.#isOwn) plan.add("", this.era, top && { record: top, pieces: [] }, point.partial);
       await this.#addBelow(point, ROOT_INO, "");
       await this.#addOrphans(point);
       return await this.#addAbandoned();
@@ -218,6 +246,8 @@ class EraPlanner {
   async #addPacked(isWanted: (version: PackedVersion) => boolean): Promise<void> {
     const { inventory: { packed }, pause } = this.planning, { era } = this;
     for (const ino of packed.inodesWithin(era, this.path)) {
+      // A later file with the chosen number is what fsck has made of the chosen one.
+      if (ino === this.choice.ino) continue;
       await pause();
       await packed.loadInode(era, ino);
       for (const versions of packed.files(era, ino)) await this.#addPackedFile(versions, isWanted);
@@ -332,11 +362,14 @@ class EraPlanner {
   }
 
   #place(path: string, item: Item, isProvisional: boolean): string | null {
-    const { late } = this.choice;
+    const { late } = this.choice, { unrecorded } = this.planning.inventory.packed;
+    if (this.#isOwn && !item.pieces?.some(({ pack }) => unrecorded.has(pack))) return path;
     if (late !== undefined) {
-      if (late.has(item)) this.#placeLate(path, item, late);
+      if (late.has(item)) this.#placeLate(path, item, `on ${late.targets.join(" and ")}`);
       return path;
     }
+    if (this.#isHidden(path, item)) this.#placeLate(path, item, "in the archive");
+    if (this.choice.isOnlyCompared) return null;
     const { plan, tell } = this.planning, lost = lostPathOf(path, item);
     const planned = isProvisional && isDirectory(item.record) ? null : item;
     if (plan.add(path, this.era, planned, isProvisional)) return path;
@@ -346,8 +379,16 @@ class EraPlanner {
     return isKept ? lost : null;
   }
 
+  #isHidden(path: string, item: Item): boolean {
+    const { inventory, plan, at } = this.planning;
+    if (at !== undefined || this.era >= (this.#history.points.newest?.era ?? 0)) return false;
+    const later = plan.laterFileAt(path, this.era);
+    return later !== null && !haveSameContents(later, item) &&
+      wasNeverSeen(inventory, this.era, item);
+  }
+
   /** What the later volume has under the path keeps it. */
-  #placeLate(path: string, item: Item, { targets }: LateHistory): void {
+  #placeLate(path: string, item: Item, where: string): void {
     const { plan, tell } = this.planning, planned = plan.itemAt(path);
     if (plan.typeAt(path) === null && plan.add(path, this.era, item, false)) {
       return this.#addAbove(path);
@@ -356,8 +397,10 @@ class EraPlanner {
     if (planned !== null && haveSameContents(planned, item)) return;
     const lost = lostPathOf(path, item),
       isKept = this.path === "" && plan.add(lost, this.era, item, false);
-    const outcome = isKept ? `it goes to ${lost}` : "`restore --all` brings it back";
-    const what = `another version, which was never restored, is on ${targets.join(" and ")}`;
+    const outcome = isKept
+      ? `it goes to ${lost}`
+      : "`scoutfs archive restore --all` brings it back";
+    const what = `another version, which was never restored, is ${where}`;
     tell({ kind: "differs", path, message: `${what}: ${outcome}` });
   }
 

@@ -9,6 +9,7 @@ import { type Archive, Home } from "../../stored/state/home.ts";
 import { claim, requireDistinct, requireOwnedByListing } from "../../stored/state/ownership.ts";
 import { isRestoreDue, markUnread } from "../../stored/state/unread.ts";
 import { isCovered } from "./coverage.ts";
+import { endEra } from "./own_eras.ts";
 import type { Adoption } from "../history/results.ts";
 import {
   attach,
@@ -43,6 +44,7 @@ async function beginEra(env: ArchiveEnv, sources: Sources, isPartial: boolean): 
   }
   // A new host's clock must not make the old points expire.
   if (lastActive > 0) await trustClock(archive, lastActive);
+  await endEra(archive);
   await archive.home.set("era", Math.max(newest + 1, env.clock.now()));
   return archive;
 }

@@ -3,7 +3,8 @@
  * fields, which open it to its users, as soon as all below it is there.
  *
  * Invariants:
- * - Nothing that is there is changed, unless a restore has left it unfinished.
+ * - Nothing that is there is changed, unless a restore has left it unfinished or stale (newer.ts).
+ * - A directory that an earlier run of a recovery has made is known by its inode, wherever it is now.
  * - Each step takes one name in a directory that is known by its inode, so none follows a link.
  * - Nothing is added below a directory once this restore has finished it.
  */
@@ -15,13 +16,13 @@ import type { InodeInfo, WholeInode } from "../../../fs/live/volume.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { survivable } from "../../base/errors.ts";
-import { isDirectory } from "../../stored/state/inodes.ts";
-import { Building, type Found, linkOf, type Orders, type Place } from "./building.ts";
+import { describePresent, isDirectory, isUnlinked } from "../../stored/state/inodes.ts";
+import { Building, DELETED, type Found, linkOf, type Orders, type Place } from "./building.ts";
 import { FileBuilder, type PlacedFile } from "./file_builder.ts";
 import { UNFINISHED } from "../../stored/index/inodes.ts";
 import { IMAGINED, newDirectory } from "../build/new_inodes.ts";
-import { isWithin, namesOf, parentOf } from "../history/paths.ts";
-import type { Plan, PlannedDirectory, PlannedFile } from "../plan/plan.ts";
+import { isWithin, nameOf, namesOf, parentOf } from "../history/paths.ts";
+import type { FileOfEra, Plan, PlannedDirectory } from "../plan/plan.ts";
 import { differenceOf, wouldExpose } from "../build/taken_names.ts";
 
 /** The inode of a directory that was made, or what has its name. */
@@ -36,12 +37,16 @@ export class Builder {
 
   constructor(private readonly env: ArchiveEnv, private readonly orders: Orders) {
     this.#building = new Building(env, orders);
-    this.#files = new FileBuilder(this.#building);
+    this.#files = new FileBuilder(this.#building, (path) => this.#privateDirectory(path));
     this.#plan = orders.plan;
   }
 
   get counts(): Building["counts"] {
     return this.#building.counts;
+  }
+
+  get settled(): number {
+    return this.#building.settled;
   }
 
   /** Does the work of one share, beginning with the paths `first`, which the plan must have. */
@@ -55,6 +60,7 @@ export class Builder {
         await this.#tree(await this.#reach(path), share);
       }
     }
+    await this.orders.journal?.flush();
   }
 
   async #tree(dir: PlannedDirectory, share: number): Promise<void> {
@@ -68,23 +74,27 @@ export class Builder {
     }
     if (workshop === null || !dir.isUnfinished || dir.share !== share) return;
     const onRefusal = (why: string) => this.#building.tell("failed", dir.path, why);
-    const finish = () =>
-      workshop.finishDirectory(dir.ino!, dir.item!.record, onRefusal, isNewVolume);
+    const finish = async () => {
+      await this.orders.journal?.flush();
+      await workshop.finishDirectory(dir.ino!, dir.item!.record, onRefusal, isNewVolume);
+      if (dir.path === "") this.#building.note(dir.era, "", dir.ino!);
+    };
     await this.#building.each([dir], ({ path }) => path, finish);
   }
 
   /** `dir` is where most of their names are. The directories of the others are made on the way. */
-  async #build(files: readonly PlannedFile[], dir: PlannedDirectory | null): Promise<void> {
+  async #build(files: readonly FileOfEra[], dir: PlannedDirectory | null): Promise<void> {
     const placed: PlacedFile[] = [];
-    for (const { item, paths } of files) {
+    for (const { era, item, paths } of files) {
       const places: Place[] = [];
       for (const path of paths) {
         const above = parentOf(path);
         places.push({ path, parent: (above === dir?.path ? dir : await this.#reach(above)).ino });
       }
-      placed.push({ item, places });
+      placed.push({ era, item, places });
     }
     await this.#files.build(placed);
+    await this.orders.journal?.flush();
   }
 
   /** The directory at `path`, after those that lead to it were made. */
@@ -101,7 +111,9 @@ export class Builder {
 
   async #root(root: PlannedDirectory): Promise<void> {
     const { to } = this.orders, names = namesOf(to);
-    let ino = ROOT_INO, isUnfinished = this.orders.isNewVolume;
+    let ino = ROOT_INO,
+      isUnfinished = this.orders.isNewVolume &&
+        !this.orders.journal?.entriesOf(root.era, "").length;
     for (const [i, path] of names.entries()) {
       const record = i === names.length - 1 ? root.item?.record ?? null : null;
       const [found] = await this.#ensure([{ parent: ino, path, record }]);
@@ -115,8 +127,39 @@ export class Builder {
     this.#plan.setDirectory(root, ino, isUnfinished && root.item !== null);
   }
 
-  async #directories(dirs: readonly PlannedDirectory[], parent: number | null): Promise<void> {
-    const building = this.#building;
+  /** The inode of a directory outside the plan. What is made on the way is root's alone. */
+  async #privateDirectory(path: string): Promise<number> {
+    let parent = ROOT_INO;
+    for (const name of namesOf(path)) {
+      const [found] = await this.#ensure([{ parent, path: name, record: null }]);
+      if (found instanceof FsError) throw found;
+      if (typeof found === "number") parent = found;
+      else if (found !== "unreachable" && isDirectory(found) && found.uid === 0) parent = found.ino;
+      else throw new FsError(ENOTDIR, `${path} is not a directory of root's: move it aside`);
+    }
+    return parent;
+  }
+
+  /** Whether an earlier restore has made the directory, or one above it that is deleted by now. */
+  async #takeFromJournal(dir: PlannedDirectory, parent: number | null): Promise<boolean> {
+    // Only the paths of files may have told of it then, and those have no era.
+    const inos = [dir.era, 0].flatMap((era) => this.orders.journal?.entriesOf(era, dir.path) ?? [])
+      .filter(({ contents }) => contents === "").map(({ ino }) => ino);
+    if (inos.length === 0 && parent !== DELETED) return false;
+    const info = (await describePresent(this.env.volume, inos)).find((one) => !isUnlinked(one));
+    const isUnfinished = dir.item !== null && info?.xattrs.has(UNFINISHED) === true;
+    this.#plan.setDirectory(dir, info?.ino ?? DELETED, isUnfinished);
+    this.#building.forgo(dir.item);
+    const isInPlace = info?.links[0].parent === parent && info.links[0].name === nameOf(dir.path);
+    const difference = info && dir.item && !isUnfinished && differenceOf(info, dir.item.record);
+    if (difference) this.#building.tell("note", dir.path, `exists with ${difference}`);
+    this.counts[isInPlace ? "present" : "changedSince"]++;
+    return true;
+  }
+
+  async #directories(all: readonly PlannedDirectory[], parent: number | null): Promise<void> {
+    const building = this.#building, dirs: PlannedDirectory[] = [];
+    for (const dir of all) if (!await this.#takeFromJournal(dir, parent)) dirs.push(dir);
     const ensured = await this.#ensure(
       dirs.map(({ path, item }) => ({ parent, path, record: item?.record ?? null })),
     );
@@ -127,6 +170,7 @@ export class Builder {
         if (item === null) {
           building.tell("note", path, "its owner is not known: only root can enter it");
         }
+        building.note(dir.era, path, found);
         building.countRestored(path, 0);
         continue;
       }
@@ -148,6 +192,7 @@ export class Builder {
     const difference = item === null || isUnfinished ? null : differenceOf(info, item.record);
     if (difference !== null) building.tell("note", path, `exists with ${difference}`);
     this.#plan.setDirectory(dir, info.ino, isUnfinished);
+    building.note(dir.era, path, info.ino);
     if (this.orders.paths.some((asked) => isWithin(path, asked))) this.counts.present++;
   }
 

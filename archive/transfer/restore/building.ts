@@ -6,8 +6,8 @@ import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { SpoolError, survivable } from "../../base/errors.ts";
 import { inFlight } from "../../base/in_flight.ts";
-import type { Item } from "../history/inventory.ts";
-import type { KnownPacks } from "../history/known_packs.ts";
+import type { Inventory, Item } from "../history/inventory.ts";
+import type { Journal } from "./journal.ts";
 import { IMAGINED } from "../build/new_inodes.ts";
 import type { Pardon } from "./pardon.ts";
 import { join, nameOf } from "../history/paths.ts";
@@ -17,7 +17,9 @@ import type { Workshop } from "../build/workshop.ts";
 
 export interface Orders {
   readonly plan: Plan;
-  readonly packs: KnownPacks;
+  readonly inventory: Inventory;
+  /** Null unless a recovery is under way. */
+  readonly journal: Journal | null;
   /** Null in a dry run. */
   readonly workshop: Workshop | null;
   readonly pardon: Pardon | null;
@@ -38,13 +40,18 @@ export interface Place {
 /** What has a name now. Null: nothing; `unreachable`: its directory is not there. */
 export type Found = InodeInfo | null | FsError | "unreachable";
 
+/** In place of the inode of a directory that users have deleted since an earlier restore. */
+export const DELETED = -1;
+
 const IN_FLIGHT = 16;
 const NAMES_PER_PAUSE = 512;
 
 export const linkOf = ({ parent, path }: Place): Link => ({ parent: parent!, name: nameOf(path) });
 
 export class Building {
-  readonly counts = { restored: 0, bytes: 0, present: 0, uncompared: 0 };
+  readonly counts = { restored: 0, bytes: 0, present: 0, uncompared: 0, changedSince: 0 };
+  /** The paths that were made, or found not to need it. */
+  settled = 0;
   #sincePause = 0;
 
   constructor(readonly env: ArchiveEnv, readonly orders: Orders) {}
@@ -79,7 +86,8 @@ export class Building {
   async find(places: readonly Place[]): Promise<Found[]> {
     if ((this.#sincePause += places.length) >= NAMES_PER_PAUSE) await this.pause();
     const { volume } = this.env;
-    const isReal = ({ parent }: Place) => parent !== null && parent !== IMAGINED;
+    const isReal = ({ parent }: Place) =>
+      parent !== null && parent !== IMAGINED && parent !== DELETED;
     const inos = await volume.lookupAll(places.filter(isReal).map(linkOf));
     const infos = await volume.describe(inos.filter((ino) => typeof ino === "number"));
     let nextIno = 0, nextInfo = 0;
@@ -92,6 +100,7 @@ export class Building {
 
   countRestored(path: string, bytes: number): void {
     const { monitor } = this.env;
+    this.settled++;
     this.counts.restored++;
     this.counts.bytes += bytes;
     monitor.done.restored.files++;
@@ -99,8 +108,14 @@ export class Building {
     this.tell("restored", path, this.orders.workshop === null ? "would be restored" : "restored");
   }
 
+  /** Notes for later restores that the volume has the path. */
+  note(era: number, path: string, ino: number, file?: Item): void {
+    if (this.orders.workshop !== null) this.orders.journal?.add(era, path, ino, file);
+  }
+
   /** It is no longer part of the work ahead. */
   forgo(item: Item | null): void {
+    this.settled++;
     this.env.monitor.forgo(item === null ? 0 : bytesOf(item));
   }
 

@@ -7,7 +7,7 @@ import { createHash } from "node:crypto";
 import { FsError } from "../../../fs/io/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
 import { POINTS } from "../../stored/catalog/documents.ts";
-import { type Archive, Home } from "../../stored/state/home.ts";
+import type { Archive } from "../../stored/state/home.ts";
 import { hasWrittenLast } from "../../stored/state/ownership.ts";
 import type { Source } from "../../stored/state/sources.ts";
 
@@ -30,13 +30,6 @@ export async function listingDigests(sources: readonly Source[]): Promise<Map<st
 }
 
 const keyOf = ({ target, labelling }: Source): string => labelling.label?.target ?? target.name;
-
-export async function noteRestored(
-  home: Home,
-  digests: ReadonlyMap<string, string>,
-): Promise<void> {
-  for (const [id, digest] of digests) await home.set(`restored.${id}`, digest);
-}
 
 /** False if the target may have points or packs that this volume has neither written nor restored. */
 export async function isCovered(archive: Archive, source: Source): Promise<boolean> {

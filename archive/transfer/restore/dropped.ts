@@ -1,6 +1,7 @@
 /**
  * Finds the files that a repair has dropped (state/dropped.ts): those that the archive had when it
- * began, and that the volume lacks.
+ * began, and that the volume lacks. A file counts too if it has kept its name, but has other contents and
+ * no stamp by which `verify` could tell.
  *
  * What users have deleted between the last restore point and the first look counts too. What they
  * delete later does not, since that look keeps the inode numbers.
@@ -11,11 +12,17 @@
 
 import { EIO, ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { requireMemory } from "../../base/memory.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { type DroppedState, droppedState, droppedText } from "../../stored/state/dropped.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import type { Dropped } from "../../stored/state/home_values.ts";
+import { storedTime } from "../../stored/catalog/record.ts";
+import { dataKeyOf } from "../../stored/pack/editions.ts";
+import { isFile, isUnlinked } from "../../stored/state/inodes.ts";
+import { currentStamp, newestStamp, type Stamp } from "../../stored/state/stamp.ts";
+import { compareExisting } from "./existing.ts";
 import { findSources } from "../../stored/state/sources.ts";
 import type { Point } from "../history/history.ts";
 import type { Inventory } from "../history/inventory.ts";
@@ -51,12 +58,36 @@ function suspicionsOf({ dropped: { repairs, inodes }, unseen }: DroppedState): S
   return unseen === null ? noted : [...noted, [unseen, () => true]];
 }
 
+const checksumsOf = (stamp: Stamp | null) => stamp?.pieces.map(dataKeyOf).join();
+
+/** Whether the repair has made the inode anew, or has taken its stamp and some of its data. */
+async function isRuined(archive: Archive, inventory: Inventory, point: Point, info: InodeInfo) {
+  if (!isFile(info) || isUnlinked(info)) return false;
+  const record = inventory.history.recordAt(point, info.ino)!;
+  const stamp = newestStamp(new Map(record.xattrs));
+  if (stamp === null) return false;
+  if (`${storedTime(info.crtime)}` !== `${record.crtime}`) return true;
+  // `verify` finds the stamp of an offline file again.
+  if (info.offlineBlocks > 0 || info.dataVersion !== stamp.dataVersion) return false;
+  if (checksumsOf(currentStamp(info)) === checksumsOf(stamp)) return false;
+  const item = await inventory.itemOf(point.era, record, () => false);
+  const likeness = await compareExisting(archive, inventory, info.links[0], info, item);
+  return likeness.is === "different" && likeness.in !== "fields";
+}
+
 /** What cannot be read is not known to be there, nor to be gone. */
-async function* missingOf({ volume, signal }: Archive, inos: Iterable<number>) {
+async function* missingOf(
+  { volume, signal }: Archive,
+  inos: Iterable<number>,
+  isAsGone?: (info: InodeInfo) => Promise<boolean>,
+) {
   for (const batch of batchesOf(inos, BATCH)) {
     signal.throwIfAborted();
     for (const [i, info] of (await volume.describe(batch)).entries()) {
-      if (!(info instanceof FsError)) continue;
+      if (!(info instanceof FsError)) {
+        if (await isAsGone?.(info)) yield info.ino;
+        continue;
+      }
       if (info.errno !== ENOENT) {
         throw new FsError(info.errno, `inode ${batch[i]}: ${info.message}`);
       }
@@ -67,19 +98,19 @@ async function* missingOf({ volume, signal }: Archive, inos: Iterable<number>) {
 
 async function* lostBy(
   archive: Archive,
-  { history, packed }: Inventory,
+  inventory: Inventory,
   [repairAt, isSuspect]: Suspicion,
 ): AsyncIterable<Found> {
-  const era = (await archive.home.get("era"))!;
+  const { history, packed } = inventory, era = (await archive.home.get("era"))!;
   const point = history.points.ofEra(era).reduce<Point | null>(
     (last, one) => one.time <= repairAt ? one : last,
     null,
   );
   if (point !== null) {
     if (point.damage !== null) throw new FsError(EIO, point.damage);
-    for await (
-      const ino of missingOf(archive, Iterator.from(history.inodesAt(point)).filter(isSuspect))
-    ) {
+    const inos = Iterator.from(history.inodesAt(point)).filter(isSuspect);
+    const isAsGone = (info: InodeInfo) => isRuined(archive, inventory, point, info);
+    for await (const ino of missingOf(archive, inos, isAsGone)) {
       const paths = history.recordAt(point, ino)!.links.map(([parent, name]) => {
         const dir = history.recordAt(point, parent);
         return dir === null ? "" : join(history.pathOf(point, dir), name);
@@ -179,7 +210,8 @@ export async function droppedPaths(archive: Archive, options: { dryRun?: boolean
   if (found.length === 0 && unseen === null && dropped.files > 0) {
     throw new FsError(
       ENOENT,
-      `${droppedText(dropped.files)}, and the archive no longer has any of them`,
+      `${droppedText(dropped.files)}, and the archive no longer has any of them: ` +
+        "run `scoutfs archive reclaim --give-up-dropped`",
     );
   }
   if (isWhole && unseen !== null && !options.dryRun) {

@@ -1,36 +1,61 @@
 /**
  * Compares what a restore would make with the inode that has its name.
  *
- * Invariant: contents are the same only by their checksums. Online data is read for that; offline data
- * is what the file's own stamp says, since staging checks it.
+ * Only this file can say "already there", which is a `Same` without a flaw. It rests on these facts:
+ * - The contents are the same by their checksums. Online data is read for that; offline data is what the
+ *   file's own stamp says, since staging checks it.
+ * - A target lists each pack of an offline file's own stamp. The packs are not read.
+ * - Type, owner and mode are the same.
+ * - After the comparison the name still leads to that inode, and its contents have not changed.
  */
 
-import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
 import { compareOnline } from "../read/compare.ts";
 import { dataKeyOf } from "../../stored/pack/editions.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { REPAIR_ADVICE } from "../../stored/state/damage.ts";
-import { isFile } from "../../stored/state/inodes.ts";
+import { describePresent, isFile } from "../../stored/state/inodes.ts";
 import { lacksStamp, originOf } from "../../stored/state/origin.ts";
 import { stampForStaging, trustedStamp } from "../../stored/state/stamp.ts";
-import type { Item } from "../history/inventory.ts";
+import type { Inventory, Item } from "../history/inventory.ts";
 import { KnownPacks } from "../history/known_packs.ts";
 import { readRanges } from "../read/piece.ts";
 import { differenceOf } from "../build/taken_names.ts";
 
-export type Likeness =
-  | { readonly is: "same" }
+type Flaw = { readonly kind: "damage" | "note"; readonly message: string };
+
+class Same {
+  readonly is = "same";
+  readonly #flaw: Flaw | null;
+
+  constructor(flaw: Flaw | null) {
+    this.#flaw = flaw;
+  }
+
+  /** Why its offline data is not known to be readable. */
+  get flaw(): Flaw | null {
+    return this.#flaw;
+  }
+}
+
+type Unproven =
   /** It seems to be the same by its size, version and time. */
   | { readonly is: "uncompared"; readonly why: string }
-  | { readonly is: "different"; readonly why: string; readonly isDamaged?: true };
+  | {
+    readonly is: "different";
+    readonly in: "contents" | "fields" | "soundness";
+    readonly why: string;
+    readonly isDamaged?: true;
+  };
 
-const SAME: Likeness = { is: "same" };
-const different = (what: string): Likeness => (
-  { is: "different", why: `exists with ${what}, and was left as it is` }
+export type Likeness = Same | Unproven;
+
+const different = (what: string, part: "contents" | "fields"): Unproven => (
+  { is: "different", in: part, why: `exists with ${what}, and was left as it is` }
 );
-const OTHER_CONTENTS = different("other contents");
+const OTHER_CONTENTS = different("other contents", "contents");
 
 function seemsToBe(info: InodeInfo, { size, version, mtime: [sec, nsec] }: InodeRecord): boolean {
   return info.size === size && `${info.dataVersion}` === version && info.mtime.sec === sec &&
@@ -44,16 +69,17 @@ export const isCopiedImport = (info: InodeInfo, { record, pieces, wanted }: Item
 
 const cutOf = ({ offset, bytes, map }: Piece): string => `${offset} ${bytes} ${map?.sha256}`;
 
+/** Null if they are the same. */
 async function compareContents(
   env: ArchiveEnv,
   packs: KnownPacks,
   info: InodeInfo,
   { record, pieces }: Item,
-): Promise<Likeness> {
-  const uncompared = (why: string): Likeness =>
+): Promise<Unproven | null> {
+  const uncompared = (why: string): Unproven =>
     seemsToBe(info, record) ? { is: "uncompared", why } : OTHER_CONTENTS;
   if (info.size !== record.size) return OTHER_CONTENTS;
-  if (info.size === 0) return SAME;
+  if (info.size === 0) return null;
   if (pieces === null) return uncompared("it has no copy");
   const stamp = info.offlineBlocks > 0 ? stampForStaging(info) : trustedStamp(info);
   const own = new Map(stamp?.pieces.map((piece) => [cutOf(piece), dataKeyOf(piece)]));
@@ -64,31 +90,82 @@ async function compareContents(
     packs.read(piece.pack, (copy) => readRanges({ ...copy, piece }));
   const { damaged, offline, doubt } = await compareOnline(env, info, pieces, readMap);
   if (damaged.keys().some((piece) => own.has(cutOf(piece)))) {
-    return { is: "different", why: `exists, but is damaged: ${REPAIR_ADVICE}`, isDamaged: true };
+    return {
+      is: "different",
+      in: "soundness",
+      why: `exists, but is damaged: ${REPAIR_ADVICE}`,
+      isDamaged: true,
+    };
   }
   if (damaged.size > 0) return OTHER_CONTENTS;
   if (offline.some((piece) => !own.has(cutOf(piece)))) {
     return uncompared("it is offline, and was copied in other pieces");
   }
-  return doubt === null ? SAME : uncompared(doubt);
+  return doubt === null ? null : uncompared(doubt);
+}
+
+/** Why the pieces cannot be read, as far as listings and records tell. */
+export function damageOf(packs: KnownPacks, pieces: readonly Piece[]): string | null {
+  const lost = packs.isListComplete && pieces.find((p) => packs.get(p.pack).locations.length === 0);
+  if (lost) return `it cannot be read: no target has pack ${lost.pack}`;
+  const bad = pieces.find(({ pack }) => packs.isBad(pack));
+  if (bad === undefined) return null;
+  const what = `it may be unreadable: pack ${bad.pack} has no good copy`;
+  return `${what}; \`scoutfs archive verify\` searches the other packs`;
+}
+
+/** By the file's own stamp, which can name other packs than the archive's record of it. */
+async function flawOf(inventory: Inventory, info: InodeInfo): Promise<Flaw | null> {
+  if (info.offlineBlocks === 0) return null;
+  const { packs } = inventory, pieces: Piece[] = [];
+  for (const piece of stampForStaging(info)?.pieces ?? []) {
+    pieces.push(await inventory.inLatestEdition(piece));
+  }
+  const damage = damageOf(packs, pieces);
+  if (damage !== null) return { kind: "damage", message: damage };
+  if (pieces.every(({ pack }) => packs.get(pack).locations.length > 0)) return null;
+  return {
+    kind: "note",
+    message: "exists, but is offline, and no target that was read has its data",
+  };
+}
+
+async function isStillAt({ volume }: ArchiveEnv, link: Link, info: InodeInfo): Promise<boolean> {
+  const [now] = await describePresent(volume, [info.ino]);
+  return now?.dataVersion === info.dataVersion &&
+    now.links.some(({ parent, name }) => parent === link.parent && name === link.name);
 }
 
 export async function compareExisting(
   env: ArchiveEnv,
-  packs: KnownPacks,
+  inventory: Inventory,
+  link: Link,
   info: InodeInfo,
   item: Item,
 ): Promise<Likeness> {
   if (lacksStamp(info)) {
     const advice = "run `scoutfs archive verify` on it, or move it aside and restore it";
-    return { is: "different", why: `exists, but is offline and cannot be read: ${advice}` };
+    return {
+      is: "different",
+      in: "soundness",
+      why: `exists, but is offline and cannot be read: ${advice}`,
+    };
   }
   // The file may still have the last contents, which have no copy.
   const { wanted } = item, isLast = wanted !== undefined && seemsToBe(info, wanted);
   const compared = isLast ? { record: wanted, pieces: null } : item;
   const contents = isFile(info) && isFile(compared.record)
-    ? await compareContents(env, packs, info, compared)
-    : SAME;
-  const difference = differenceOf(info, compared.record);
-  return contents.is === "different" || difference === null ? contents : different(difference);
+    ? await compareContents(env, inventory.packs, info, compared)
+    : null;
+  const flaw = contents === null ? await flawOf(inventory, info) : null;
+  // Also before damage is reported: a write during the reading spoils the checksums.
+  if (!await isStillAt(env, link, info)) {
+    return { is: "different", in: "contents", why: "was changed while it was being compared" };
+  }
+  if (contents?.is === "different") return contents;
+  const { record } = compared, difference = differenceOf(info, record);
+  if (difference === null) return contents ?? new Same(flaw);
+  const hasSameContents = isFile(info) === isFile(record) &&
+    info.target === (record.target ?? null);
+  return different(difference, hasSameContents ? "fields" : "contents");
 }

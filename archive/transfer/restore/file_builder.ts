@@ -4,7 +4,7 @@
  * Invariant: a file gets all of its names at once, so that no directory is finished without one.
  */
 
-import { EEXIST, EIO, EPERM } from "../../../format/errno.ts";
+import { EBUSY, EEXIST, EIO, EPERM } from "../../../format/errno.ts";
 import { errnoOf, FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { survivable } from "../../base/errors.ts";
@@ -14,8 +14,12 @@ import { changeAll, describeOne } from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
 import { isChanging, stamping } from "../../stored/state/stamp.ts";
 import { retryNames } from "../../stored/copies/retries.ts";
-import { type Building, type Found, linkOf, type Place } from "./building.ts";
-import { compareExisting, isCopiedImport } from "./existing.ts";
+import { type Building, DELETED, type Found, linkOf, type Place } from "./building.ts";
+import { compareExisting, damageOf, isCopiedImport, type Likeness } from "./existing.ts";
+import { contentsOf } from "./journal.ts";
+import { isEarlierCopyOf, removeUntouched, succeeds, untouchedBy } from "./newer.ts";
+import { parentOf } from "../history/paths.ts";
+import { lostPathOf } from "../plan/planner.ts";
 import { UNFINISHED } from "../../stored/index/inodes.ts";
 import type { Item } from "../history/inventory.ts";
 import { IMAGINED, needsFinishing, newFile } from "../build/new_inodes.ts";
@@ -24,6 +28,7 @@ import { needsSteps } from "../build/workshop.ts";
 
 /** Anything but a directory. */
 export interface PlacedFile {
+  readonly era: number;
   readonly item: Item;
   readonly places: readonly Place[];
 }
@@ -31,7 +36,10 @@ export interface PlacedFile {
 const pathOf = ({ places }: PlacedFile): string => places[0].path;
 
 export class FileBuilder {
-  constructor(private readonly building: Building) {}
+  constructor(
+    private readonly building: Building,
+    private readonly privateDirectory: (path: string) => Promise<number>,
+  ) {}
 
   async build(files: readonly PlacedFile[], isRetry = false): Promise<void> {
     const { building } = this, missing: PlacedFile[] = [], ready: PlacedFile[] = [];
@@ -42,7 +50,8 @@ export class FileBuilder {
       found: found.slice(next, next += file.places.length),
     }));
     await building.each(cases, ({ file }) => pathOf(file), async ({ file, found }) => {
-      const isNew = file.item.pieces !== null && found.every((one) => one === null);
+      const isNew = file.item.pieces !== null && found.every((one) => one === null) &&
+        file.places.every((place) => this.#isOwed(file, place));
       const rest = isNew ? file : await this.#completeExisting(file, found);
       if (rest !== null) missing.push(rest);
     });
@@ -55,27 +64,43 @@ export class FileBuilder {
     if (taken.length > 0) await this.build(taken, true);
   }
 
+  #entriesOf({ era }: PlacedFile, { path }: Place) {
+    return this.building.orders.journal?.entriesOf(era, path) ?? [];
+  }
+
+  /** Whether a free name is free because no restore has made it, and not by a user's will. */
+  #isOwed(file: PlacedFile, place: Place): boolean {
+    return place.parent !== DELETED && this.#entriesOf(file, place).length === 0;
+  }
+
+  /** Whether an earlier restore has brought all that the archive has of it. */
+  #wasBrought(file: PlacedFile, place: Place): boolean {
+    return this.#entriesOf(file, place)
+      .some(({ contents }) => file.item.pieces === null || contents === contentsOf(file.item));
+  }
+
   /** Returns the names that need a new inode, if there are any. */
-  async #completeExisting(
-    { item, places }: PlacedFile,
-    found: readonly Found[],
-  ): Promise<PlacedFile | null> {
-    const { building } = this, missing: Place[] = [];
+  async #completeExisting(file: PlacedFile, found: readonly Found[]): Promise<PlacedFile | null> {
+    const { building } = this, { item, places } = file, missing: Place[] = [];
     let same: InodeInfo | undefined;
     await building.pause();
     for (const [i, place] of places.entries()) {
       const info = found[i];
       if (info instanceof FsError) throw info;
-      if (info === null && item.pieces !== null) {
-        missing.push(place);
-        continue;
-      }
-      building.forgo(item);
-      if (info === null) building.tell("no-copy", place.path, "not restored: it has no copy");
-      else if (info !== "unreachable" && await this.#compare(place.path, info, item)) same ??= info;
+      if (info === "unreachable") building.forgo(item);
+      else if (info !== null) {
+        if (await this.#meet(file, place, info)) same ??= info;
+      } else if (this.#wasBrought(file, place)) {
+        building.forgo(item);
+        building.counts.changedSince++;
+      } else if (item.pieces === null) {
+        building.forgo(item);
+        building.tell("no-copy", place.path, "not restored: it has no copy");
+      } else if (this.#isOwed(file, place)) missing.push(place);
+      else await this.#putAside(file, place, "it or its directory was deleted or renamed");
     }
-    if (same === undefined) return missing.length === 0 ? null : { item, places: missing };
-    await this.#link(same.ino, item, missing);
+    if (same === undefined) return missing.length === 0 ? null : { ...file, places: missing };
+    await this.#link(same.ino, file, missing);
     if (same.xattrs.has(UNFINISHED)) {
       await building.orders.workshop?.finishFile(same.ino, item.record);
     }
@@ -101,24 +126,31 @@ export class FileBuilder {
         if (ino.errno !== EEXIST || isRetry) throw ino;
         return void taken.push(file);
       }
-      this.#countRestored(first.path, item);
+      this.#countRestored(file, first, ino);
       if (!isInSteps && isFinished(file)) return;
       await building.pause();
-      await this.#link(ino, item, others);
+      await this.#link(ino, file, others);
       await workshop?.finishFile(ino, item.record);
     });
     return taken;
   }
 
-  async #makeInSteps({ item, places }: PlacedFile): Promise<number | FsError> {
+  async #makeInSteps(
+    { item, places }: PlacedFile,
+    makeRoom?: () => Promise<void>,
+  ): Promise<number | FsError> {
     await this.building.pause();
     await this.#requirePacks(item.pieces!);
     const inode = newFile(linkOf(places[0]), item, false, this.building.orders.isNewVolume);
     const onRefusal = (why: string) => this.building.tell("failed", places[0].path, why);
-    return await this.building.orders.workshop!.makeInSteps(inode, onRefusal).catch(survivable);
+    return await this.building.orders.workshop!.makeInSteps(
+      inode,
+      onRefusal,
+      makeRoom && { makeRoom },
+    ).catch(survivable);
   }
 
-  async #link(ino: number, item: Item, places: readonly Place[]): Promise<void> {
+  async #link(ino: number, file: PlacedFile, places: readonly Place[]): Promise<void> {
     const { env: { volume }, orders: { workshop } } = this.building;
     for (const place of places) {
       try {
@@ -127,15 +159,15 @@ export class FileBuilder {
         // Another node may have given it this name, and may even have retained it since.
         const isRefusal = errnoOf(e) === EEXIST || errnoOf(e) === EPERM;
         if (!isRefusal || await volume.lookup(linkOf(place)) !== ino) throw e;
-        this.building.forgo(item);
+        this.building.forgo(file.item);
         continue;
       }
-      this.#countRestored(place.path, item);
+      this.#countRestored(file, place, ino);
     }
   }
 
   async #requirePacks(pieces: readonly Piece[]): Promise<void> {
-    const { packs, pardon } = this.building.orders,
+    const { inventory: { packs }, pardon } = this.building.orders,
       stranded = pieces.find((p) => packs.stranded.has(p.pack));
     if (stranded === undefined) return await pardon?.require(pieces);
     const advice = "restore it when and where all targets can be read";
@@ -146,12 +178,75 @@ export class FileBuilder {
   }
 
   /** Whether the inode is the item, so that its other names can be links to it. */
-  async #compare(path: string, found: InodeInfo, item: Item): Promise<boolean> {
-    const { building } = this, { env, orders: { packs, workshop }, counts } = building;
+  async #meet(file: PlacedFile, place: Place, found: InodeInfo): Promise<boolean> {
+    const { building } = this, { env, orders: { inventory, workshop } } = building, { item } = file;
     const info = workshop !== null && isCopiedImport(found, item)
       ? await this.#stamp(found, item)
       : found;
-    const likeness = await compareExisting(env, packs, info, item);
+    const likeness = await compareExisting(env, inventory, linkOf(place), info, item);
+    const wasBrought = this.#wasBrought(file, place);
+    if (likeness.is === "different" && likeness.in === "contents" && !wasBrought) {
+      if (await this.#bringOther(file, place, info)) return false;
+    }
+    building.forgo(item);
+    const isUsersWork = likeness.is === "different" && likeness.in !== "soundness" && wasBrought &&
+      untouchedBy(this.#entriesOf(file, place), info) === undefined;
+    if (isUsersWork) building.counts.changedSince++;
+    else await this.#report(place.path, info, item, likeness);
+    if (likeness.is === "same" && !wasBrought) building.note(file.era, place.path, info.ino, item);
+    return likeness.is !== "different";
+  }
+
+  /** A recovery brings contents that the volume never had, although their name is taken. */
+  async #bringOther(file: PlacedFile, place: Place, info: InodeInfo): Promise<boolean> {
+    const { env: { volume }, orders: { inventory: { history }, journal } } = this.building;
+    if (journal === null || journal.goesBack || file.item.pieces === null) return false;
+    if (isEarlierCopyOf(info, file.item)) return false;
+    const entry = untouchedBy(this.#entriesOf(file, place), info);
+    if (entry && file.places.length === 1 && succeeds(history, file, entry, info)) {
+      const link = linkOf(place), parked = { ...link, name: `.scoutfs-replaced-${info.ino}` };
+      const ino = await this.#makeAt(
+        file,
+        place,
+        () => removeUntouched(volume, info, link, parked),
+      );
+      if (!(ino instanceof FsError)) {
+        this.#countRestored(file, place, ino);
+        this.building.tell("note", place.path, "gets newer contents than an earlier restore found");
+        return true;
+      }
+      if (ino.errno !== EBUSY && ino.errno !== EEXIST) throw ino;
+    }
+    await this.#putAside(file, place, "exists with other contents, and was left as it is");
+    return true;
+  }
+
+  async #putAside(file: PlacedFile, place: Place, why: string): Promise<void> {
+    const { building } = this, first = lostPathOf(place.path, file.item);
+    for (let nr = 0;; nr++) {
+      const dir = `${parentOf(first)}${nr === 0 ? "" : `.${nr}`}`;
+      const path = `${dir}/${linkOf(place).name}`;
+      const ino = await this.#makeAt(file, { path, parent: await this.privateDirectory(dir) });
+      if (ino instanceof FsError) {
+        if (ino.errno === EEXIST) continue;
+        throw ino;
+      }
+      this.#countRestored(file, place, ino, path);
+      const outcome = `the archive's version, which was never restored, goes to ${path}`;
+      return building.tell("differs", place.path, `${why}: ${outcome}`);
+    }
+  }
+
+  async #makeAt(file: PlacedFile, place: Place, makeRoom?: () => Promise<void>) {
+    const { workshop } = this.building.orders;
+    if (workshop === null) return IMAGINED;
+    const ino = await this.#makeInSteps({ ...file, places: [place] }, makeRoom);
+    if (!(ino instanceof FsError)) await workshop.finishFile(ino, file.item.record);
+    return ino;
+  }
+
+  async #report(path: string, info: InodeInfo, item: Item, likeness: Likeness): Promise<void> {
+    const { building } = this, { env, orders: { workshop }, counts } = building;
     if (likeness.is === "different") {
       building.tell("differs", path, likeness.why);
       if (likeness.isDamaged && workshop !== null) {
@@ -161,11 +256,12 @@ export class FileBuilder {
       counts.uncompared++;
       building.tell("note", path, `exists, and was not compared: ${likeness.why}`);
     } else {
-      const needsPacks = item.wanted !== undefined || info.offlineBlocks > 0;
-      const isUnreadable = needsPacks && this.#tellFlaws(path, item) && info.offlineBlocks > 0;
-      if (!isUnreadable) counts.present++;
+      const { flaw } = likeness;
+      if (flaw === null) counts.present++;
+      else if (flaw.kind === "note") counts.uncompared++;
+      if (flaw !== null) building.tell(flaw.kind, path, flaw.message);
+      if (item.wanted !== undefined || info.offlineBlocks > 0) this.#tellAge(path, item);
     }
-    return likeness.is !== "different";
   }
 
   /** A snapshot can be older than an imported file's copy, and its source may be gone by now. */
@@ -182,26 +278,19 @@ export class FileBuilder {
     return await describeOne(volume, ino);
   }
 
-  #countRestored(path: string, item: Item): void {
-    this.building.countRestored(path, bytesOf(item));
-    this.#tellFlaws(path, item);
+  #countRestored({ era, item }: PlacedFile, place: Place, ino: number, path = place.path): void {
+    const { building } = this, damage = damageOf(building.orders.inventory.packs, item.pieces!);
+    building.note(era, place.path, ino, item);
+    building.countRestored(path, bytesOf(item));
+    if (damage !== null) building.tell("damage", path, damage);
+    this.#tellAge(path, item);
   }
 
-  /** Returns whether one of its packs is lost or bad. */
-  #tellFlaws(path: string, { wanted, pieces }: Item): boolean {
-    const { building } = this, { packs } = building.orders;
-    const lost = packs.isListComplete &&
-      pieces?.find(({ pack }) => packs.get(pack).locations.length === 0);
-    if (lost) building.tell("damage", path, `it cannot be read: no target has pack ${lost.pack}`);
-    const bad = !lost && pieces?.find(({ pack }) => packs.isBad(pack));
-    if (bad) {
-      const what = `it may be unreadable: pack ${bad.pack} has no good copy`;
-      building.tell("damage", path, `${what}; \`scoutfs archive verify\` searches the other packs`);
-    }
+  #tellAge(path: string, { wanted, pieces }: Item): void {
+    const { building } = this;
     if (wanted) building.tell("outdated", path, "has earlier contents: the last ones have no copy");
     if (isChanging(pieces ?? [])) {
       building.tell("outdated", path, "was copied while it was being changed: check its contents");
     }
-    return Boolean(lost || bad);
   }
 }

@@ -4,9 +4,15 @@ import { HOME_NAME } from "../../../format/archive_names.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { quotaOf, QUOTAS_NAME, readQuotas, setLimits } from "../../stored/state/quotas.ts";
 import type { History, Point } from "../history/history.ts";
+import type { Journal } from "./journal.ts";
 
-/** Those that the volume has already stay as they are. Returns how many it has set. */
-export async function restoreQuotas(archive: Archive, history: History, at = Infinity) {
+/** Those that the volume has, or had from an earlier restore, stay as they are. Returns how many it has set. */
+export async function restoreQuotas(
+  archive: Archive,
+  history: History,
+  journal: Journal | null,
+  at = Infinity,
+) {
   const later = (last: Point | null, point: Point) =>
     !point.partial && point.time <= at ? point : last;
   const point = history.points.from().reduce(later, null);
@@ -17,8 +23,12 @@ export async function restoreQuotas(archive: Archive, history: History, at = Inf
   for (const [name, { ino, xattrs }] of history.children(point, folder.record.ino)) {
     const quota = quotaOf(name, { ino, xattrs: new Map(xattrs) });
     if (quota === null || quota.id === "0" || present.has(name)) continue;
+    const path = `${HOME_NAME}/${QUOTAS_NAME}/${name}`;
+    if (journal?.entriesOf(point.era, path).length) continue;
     await setLimits(archive, quota, quota.limits);
+    journal?.add(point.era, path, 0);
     count++;
   }
+  await journal?.flush();
   return count;
 }

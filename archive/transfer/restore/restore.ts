@@ -11,7 +11,9 @@ import { hasPins } from "../../stored/state/pins.ts";
 import { packsInUse } from "../../stored/state/stamp.ts";
 import { foreignSources } from "./adopt.ts";
 import { Builder } from "./builder.ts";
-import { listingDigests, noteRestored } from "./coverage.ts";
+import { listingDigests } from "./coverage.ts";
+import { Recovery } from "./recovery.ts";
+import { WholeRestore } from "./whole.ts";
 import { inFlight } from "../../base/in_flight.ts";
 import type { Inventory } from "../history/inventory.ts";
 import type { KnownPack, KnownPacks } from "../history/known_packs.ts";
@@ -81,20 +83,7 @@ function requireInPlan(plan: Plan, first: readonly string[]): void {
   throw new FsError(ENOENT, message);
 }
 
-/** Why another `restore --all` may bring back more, or null. */
-function leftOut({ packs, history, packed }: Inventory, builder: Builder): string | null {
-  const until = "nothing is reclaimed until `restore --all` has";
-  if (!packs.isListComplete) {
-    return `not all targets were read: ${until} read all that the configuration names`;
-  }
-  if (history.hasObstacle || packed.unread.some(({ since }) => since === Infinity)) {
-    return `a part of the archive cannot be read now: ${until} read it`;
-  }
-  if (!builder.hasSkippedTree) return null;
-  return `a directory was left out: move aside what has its name; ${until} brought it back`;
-}
-
-/** Replaces nothing, and can be run again after an interruption. */
+/** Replaces nothing that users have made, and can be run again at any time. */
 export async function restore(
   env: ArchiveEnv,
   request: RestoreRequest,
@@ -106,31 +95,40 @@ export async function restore(
   const { share } = request, first = (request.first ?? []).map(normalized);
   if (share && !request.all) throw new FsError(EINVAL, "only a restore of everything has shares");
   if (share) checkShare(share);
-  let problems = 0, isIncomplete = false;
+  let problems = 0, hasFailed = false;
   const tell: Tell = (event) => {
     if (event.kind !== "restored" && event.kind !== "note") problems++;
-    isIncomplete ||= event.kind === "failed";
+    hasFailed ||= event.kind === "failed";
     listener(event);
   };
 
   using _lock = await env.spool.lock("restore");
   const sources = await findSources(env, request.from);
   const digests = await listingDigests(isAll ? sources.usable : []);
+  const foreign = isAll ? await foreignSources(env, sources) : [];
+  const recovery = isAll && request.all
+    ? await Recovery.begin(env, request, foreign.length > 0)
+    : null;
   const reading = { env, sources, tell, mayThaw: request.thaw === true && !request.dryRun };
-  using consulted = await planPaths(reading, paths, request);
+  using consulted = await planPaths(reading, paths, request, recovery?.ownEras);
   const { inventory, result: { plan, pointTime } } = consulted;
   requireInPlan(plan, first);
   const division = share && JSON.stringify([plan.divide(share.of), share.of, to]);
-  env.monitor.expected = plan.amount(share?.nr ?? JOINT);
+  const amount = plan.amount(share?.nr ?? JOINT);
+  env.monitor.expected = { ...amount };
 
+  // A share also makes the names that its files have in other shares, so it has no count to meet.
+  const planned = share ? 0 : amount.files;
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
   const isNewVolume = isAll &&
     await archive?.home.get("partial") === true;
+  const journal = await recovery?.openJournal(inventory) ?? null;
   const pardon = archive && new Pardon(archive, inventory.packs, plan.packs);
   const workshop = archive && await prepare(archive, inventory, plan, pardon!, isAll);
   const builder = new Builder(env, {
     plan,
-    packs: inventory.packs,
+    inventory,
+    journal,
     workshop,
     pardon,
     paths,
@@ -139,9 +137,21 @@ export async function restore(
     tell,
   });
   await builder.run(share?.nr ?? JOINT, first);
+  const prove = () => {
+    const { settled, hasSkippedTree } = builder;
+    return WholeRestore.from({
+      inventory,
+      digests,
+      foreign,
+      planned,
+      settled,
+      hasFailed,
+      hasSkippedTree,
+    });
+  };
   const shares = archive && share && await endShare(archive.home, share, {
     plan: division!,
-    isWhole: !isIncomplete && leftOut(inventory, builder) === null,
+    isWhole: await prove() instanceof WholeRestore,
   });
   if (shares?.haveEnded) await builder.run(JOINT, first);
   if (shares?.unfinished) tell({ kind: "note", path: null, message: shares.unfinished });
@@ -149,20 +159,16 @@ export async function restore(
   await workshop?.sweep();
   // Last, or the files of a user who is over the limit would be refused.
   if (archive !== null && isNewVolume && (shares?.haveEnded ?? true)) {
-    const count = await restoreQuotas(archive, inventory.history, request.at);
+    const count = await restoreQuotas(archive, inventory.history, journal, request.at);
     if (count > 0) tell({ kind: "note", path: null, message: `quotas set again: ${count}` });
     const pins = "pins are set again: after `adopt`, the agent stages their files";
     if (await hasPins(archive)) tell({ kind: "note", path: null, message: pins });
   }
-  const left = leftOut(inventory, builder);
-  if (isNewVolume && left !== null) {
-    // What was left out would be taken for garbage.
-    tell({ kind: "note", path: null, message: left });
-  } else if (
-    archive !== null && isAll && left === null && !isIncomplete && (shares?.areWhole ?? true)
-  ) {
-    await noteRestored(archive.home, digests);
-    if (isNewVolume) await archive.home.set("partial", false);
+  if (archive !== null && isAll) {
+    const whole = await prove();
+    if (whole instanceof WholeRestore) {
+      if (shares?.areWhole ?? true) await whole.record(archive.home, isNewVolume);
+    } else if (isNewVolume || journal !== null) tell({ kind: "note", path: null, message: whole });
   }
   if (archive !== null && request.all && (shares?.areWhole ?? true)) await forgetShares(archive);
   await archive?.volume.sync();
@@ -170,6 +176,7 @@ export async function restore(
   return {
     pointTime,
     ...builder.counts,
+    unreadTargets: sources.unusable.map(({ target }) => target),
     problems,
     needsAdopt,
     ...shares && { awaitsShares: !shares.areWhole },

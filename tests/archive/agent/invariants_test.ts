@@ -70,7 +70,7 @@ Deno.test("2: no release when a copy has vanished, or its target was replaced", 
   assert.match(await rig.release(), /later: target b: it has no label/);
   await assert.rejects(initArchive(rig.env()), /is it mounted\? .*--replace b/);
   assert.equal(b.objects.size, 0);
-  await initArchive(rig.env(), "b");
+  await initArchive(rig.env(), ["b"]);
   assert.equal(await rig.release(), "f later: it has no verified copy on b");
   assert.equal(await rig.once(), "");
   assert.equal(await rig.release(), "f done");

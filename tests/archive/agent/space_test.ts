@@ -432,7 +432,7 @@ async function afterReplacing(share: number) {
     await rig.copy({}, [rig.file(`new/${i}`, share / 4 * DEVICE | 0).ino]);
   }
   rig.places.b.objects.clear();
-  await initArchive(rig.env(), "b");
+  await initArchive(rig.env(), ["b"]);
   rig.disk.capacity = DEVICE;
   const slowStores = async (what: string) => {
     if (what.startsWith("b: store packs")) await rig.sleep(5000);

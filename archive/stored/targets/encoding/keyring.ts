@@ -13,7 +13,12 @@
 import { Buffer } from "node:buffer";
 import { createHmac, hkdfSync, timingSafeEqual } from "node:crypto";
 import { Decrypter, Encrypter, Stanza } from "age-encryption";
-import { DamageError, NotUnderstoodError, TargetError } from "../../../base/errors.ts";
+import {
+  DamageError,
+  NotUnderstoodError,
+  SettingError,
+  TargetError,
+} from "../../../base/errors.ts";
 import { isPublicKey } from "../../../base/policy/age_keys.ts";
 import type { EncodingSettings } from "../../../base/policy/schema.ts";
 import { type Identity, readIdentities } from "./key_file.ts";
@@ -113,7 +118,8 @@ export class Keyring {
     const { identities, settings: { writers = [] } } = this;
     if (!writers.includes(writer) && !identities.some(({ publicKey }) => publicKey === writer)) {
       const advice = "if that key was yours, add it to `writers`; if not, the object is forged";
-      throw this.#refusal(`${key} was written with the key ${writer}: ${advice}`);
+      const why = `${key} was written with the key ${writer}: ${advice}`;
+      throw new SettingError(this.target, why, { writer });
     }
     if (compression === this.#compression) return;
     if (compression !== "none" && compression !== "zstd") {
@@ -122,7 +128,10 @@ export class Keyring {
     }
     const was = compression === "none" ? "without `compress`" : 'with compress = "zstd"';
     const advice = "to convert a target, drain it onto a new one";
-    throw this.#refusal(`it was begun ${was}: configure it so again; ${advice}`);
+    const why = `it was begun ${was}: configure it so again; ${advice}`;
+    throw compression === "none"
+      ? this.#refusal(why)
+      : new SettingError(this.target, why, "compression");
   }
 
   /** The file key is null if no identity fits or the header is damaged. */

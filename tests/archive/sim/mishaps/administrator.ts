@@ -150,7 +150,7 @@ export class Administrator {
     const { needsRestore } = await adopt(site.env());
     world.note(`adopted; needs a restore: ${needsRestore}`);
     await look();
-    if (duties.replace !== null) await initArchive(site.env(), duties.replace);
+    if (duties.replace !== null) await initArchive(site.env(), [duties.replace]);
     if (!needsRestore && !duties.restore) return;
     await this.#restore(site.env(), { all: true });
     for (const { path, version } of this.claims.checkRestored()) {

@@ -138,3 +138,24 @@ Deno.test("damage of the volume is in the archive's verdict", async () => {
   };
   assert.equal(await reasons(y), "critical: the volume is damaged: run `scoutfs status`");
 });
+
+for (const isCopied of [false, true]) {
+  Deno.test(`files that keep their names but not their contents count (copied: ${isCopied})`, async () => {
+    const y = await Yard.begin(), names = ["emptied", "remade", "unstamped", "edited"];
+    for (const name of names) y.put(name, name);
+    await y.run();
+    y.put("edited", "by a user");
+    y.edit("emptied").blocks.clear();
+    for (const name of ["emptied", "unstamped"]) y.edit(name).xattrs.clear();
+    y.disk.remakeInode(y.edit("remade").ino);
+    repair(y);
+    if (isCopied) await y.copy();
+    assert.deepEqual((await noteDropped(await y.open())).named, ["emptied", "remade"]);
+    const restore = async () => await y.restore(await droppedPaths(await y.open(), {}));
+    assert.deepEqual(await restore(), ["differs emptied", "differs remade"]);
+    for (const name of ["emptied", "remade"]) y.move(name, `${name}.aside`);
+    assert.deepEqual(await restore(), []);
+    const { emptied, remade } = await y.texts();
+    assert.deepEqual([emptied, remade], ["emptied", "remade"]);
+  });
+}

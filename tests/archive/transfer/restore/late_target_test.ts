@@ -36,23 +36,23 @@ async function forgotten(catalog = ["a", "b"]) {
   y.remove("deleted");
   await y.run();
   remember();
-  const all = { changed: "changed", "d/thesis": "precious", [lost]: "later", old: "old" };
-  return { y, all, forget, remember };
+  const all = { changed: "later", "d/thesis": "precious", old: "old" };
+  return { y, all, lost, forget, remember };
 }
 
 for (const catalog of [["a", "b"], ["a"]]) {
   Deno.test(`what only a late target has comes back once; catalog on ${catalog}`, async () => {
-    const { y, all } = await forgotten(catalog);
+    const { y, all, lost } = await forgotten(catalog);
     assert.deepEqual(await y.restore({ paths: ["changed"] }), ["differs changed"]);
     await y.run();
     assert.ok((await adopt(y.env())).needsRestore);
     await y.run();
     const other = y.fork();
     other.lose();
-    for (const site of [y, other]) {
-      assert.deepEqual(await site.restore(), ["differs changed"]);
-      assert.deepEqual(await site.texts(), all);
-    }
+    assert.deepEqual([await y.restore(), await y.texts()], [[], all]);
+    // A further volume has no journal to tell it that nobody has touched the stale file.
+    assert.deepEqual(await other.restore(), ["differs changed"]);
+    assert.deepEqual(await other.texts(), { ...all, changed: "changed", [lost]: "later" });
     if (catalog.includes("b")) {
       assert.deepEqual([y.edit("d").uid, y.edit("link").target], [7, "d"]);
     }
@@ -77,7 +77,7 @@ Deno.test("a late target's history stays until a restore has read that very targ
   y.use("a");
   await assert.rejects(drain(await y.open(), { target: "b", to: ["a"] }), /restore --all/);
   await y.run();
-  assert.deepEqual(await y.restore(), ["differs changed"]);
+  assert.deepEqual(await y.restore(), []);
   assert.deepEqual(await y.texts(), all);
   await y.reclaim();
 });

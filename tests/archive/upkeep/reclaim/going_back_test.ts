@@ -65,7 +65,7 @@ Deno.test("adopt keeps what was archived after a snapshot, until restore --all h
   const y = await Yard.begin();
   await y.pack("changed", "same");
   const snapshot = y.disk.snapshot();
-  y.put("changed", "later");
+  const aside = { [`lost+found/#${y.put("changed", "later")}/changed`]: "later" };
   await y.pack("new");
   y.put("only packed", "packed");
   await y.copy();
@@ -80,7 +80,11 @@ Deno.test("adopt keeps what was archived after a snapshot, until restore --all h
   assert.deepEqual(await y.restore(), ["differs changed"]);
   await y.run();
   await reclaimAll(y);
-  assert.deepEqual([await y.texts(), await reasons(y)], [{ ...all, ...textsOf("changed") }, []]);
+  assert.deepEqual([await y.texts(), await reasons(y)], [{
+    ...all,
+    ...textsOf("changed"),
+    ...aside,
+  }, []]);
 });
 
 Deno.test("restore --all --at goes back for good, and a restore before adopt counts", async () => {

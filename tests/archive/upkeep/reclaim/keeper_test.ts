@@ -122,7 +122,7 @@ Deno.test("a pack that was repaired on a target that is being replaced gets its 
       if (await lacking(rig) > 0) await repair(what);
     };
     rig.places.b = next;
-    await initArchive(rig.env({ step }), "b");
+    await initArchive(rig.env({ step }), ["b"]);
     assert.equal(old.packs().length, 2);
     await runAgent(rig);
     assert.deepEqual([next.packs().length, await lacking(rig)], [1, 0]);

@@ -17,7 +17,7 @@ import { before, Yard } from "./yard.ts";
 const LOSSES: Record<string, (y: Yard, packs: string[]) => Promise<void>> = {
   async "a replaced target"(y) {
     y.drop("", "b");
-    await queueWeakPacks(agentOf(await initArchive(y.env(), "b")));
+    await queueWeakPacks(agentOf(await initArchive(y.env(), ["b"])));
   },
   async "bad copies"(y, packs) {
     const copies = await Copies.of(await y.open());

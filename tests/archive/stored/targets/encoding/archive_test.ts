@@ -136,7 +136,7 @@ Deno.test("other settings or keys than a target was begun with change nothing", 
       assert.match(await rig.stage(), why);
       await rig.release();
       await rig.verify().catch((e) => assert.match(e.message, why));
-      await assert.rejects(initArchive(rig.env(), "a"), why);
+      await assert.rejects(initArchive(rig.env(), ["a"]), why);
       await assert.rejects(adopt(rig.env()), why);
       assert.deepEqual(rig.places.a.objects, had);
       assert.ok(!copied.isOffline());

@@ -1,0 +1,130 @@
+/**
+ * The journal of a recovery: the paths of the archive that `restore --all` has made or found in this
+ * volume, and their inodes here. By it a repeated restore tells a file that users have deleted, renamed
+ * or changed from one that is missing or stale (docs/spec/archive-format.md).
+ *
+ * Invariants:
+ * - An entry is written after its inode, on the same node. So no crash leaves an entry without its file.
+ * - Entries from before a repair that may have dropped files do not count.
+ * - Without an entry a path counts as missing, so a lost journal loses no file.
+ */
+
+import { createHash } from "node:crypto";
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import type { ArchiveEnv } from "../../base/env.ts";
+import type { Tables } from "../../base/tables.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
+import { ensureRecordFile, type Home, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
+import { changeOne, describeOne, ensure } from "../../stored/state/inodes.ts";
+import type { Item } from "../history/inventory.ts";
+import { contentsKeyOf } from "../history/late_history.ts";
+
+const FOLDER = "restored", PREFIX = `${LOCAL_PREFIX}restored.`;
+const ENTRIES_PER_BATCH = 512, ENTRIES_PER_FILE = 4096, BATCHES_PER_FILE = 256;
+
+export interface JournalEntry {
+  /** In this volume. */
+  readonly ino: number;
+  /** In the archive. */
+  readonly archivedIno: number;
+  readonly contents: string;
+  /** Empty if the administrator has chosen this version by `--at`. */
+  readonly state: string;
+}
+
+interface Batch {
+  readonly at: number | null;
+  readonly repairAt: number;
+  readonly entries: [key: string, ino: number, archived: number, contents: string, state: string][];
+}
+
+/** 96 bits. */
+const digestOf = (...values: unknown[]): string =>
+  createHash("sha256").update(JSON.stringify(values)).digest("base64url").slice(0, 16);
+
+export const contentsOf = (item: Item): string => digestOf(contentsKeyOf(item));
+
+/** It changes with all that a user can do to a file, other than reading it. */
+export const stateOf = ({ size, version, mtime, ctime, mode, uid, gid }: InodeRecord): string =>
+  digestOf(size, size > 0 && version, mtime, ctime, mode, uid, gid);
+
+export class Journal {
+  #isEmpty = true;
+  readonly #pending: Batch["entries"] = [];
+  #file: { ino: number; entries: number; batches: number } | null = null;
+
+  private constructor(
+    private readonly env: ArchiveEnv,
+    private readonly home: Home | null,
+    private readonly tables: Tables,
+    private readonly head: Omit<Batch, "entries">,
+  ) {}
+
+  /** A restore to a time goes only by the earlier restores to that time. */
+  static async load(env: ArchiveEnv, home: Home | null, tables: Tables, at: number | null) {
+    const { volume } = env, repairAt = (await volume.damage())?.lossyRepairAt ?? 0;
+    const journal = new Journal(env, home, tables, { at, repairAt });
+    tables.define(`
+      CREATE TABLE journal (key TEXT, ino INT, archivedIno INT, contents TEXT, state TEXT,
+        PRIMARY KEY (key, ino, contents)) WITHOUT ROWID`);
+    const folder = home && await volume.lookup({ parent: home.ino, name: FOLDER });
+    for await (const files of folder === null ? [] : volume.list(folder)) {
+      for (const { ino } of files) {
+        for (const [name, text] of (await describeOne(volume, ino)).xattrs) {
+          if (name.startsWith(PREFIX)) journal.#insert(JSON.parse(text));
+        }
+        await env.clock.sleep(0);
+      }
+    }
+    return journal;
+  }
+
+  #insert({ at, repairAt, entries }: Batch): void {
+    if (repairAt !== this.head.repairAt || (this.head.at ?? at) !== at) return;
+    this.#isEmpty = false;
+    for (const entry of entries) {
+      this.tables.run("REPLACE INTO journal VALUES (?, ?, ?, ?, ?)", ...entry);
+    }
+  }
+
+  /** Whether this restore goes back to a time, so that its files need not be the newest. */
+  get goesBack(): boolean {
+    return this.head.at !== null;
+  }
+
+  /** What earlier restores have noted of the path that an era has. */
+  entriesOf(era: number, path: string): JournalEntry[] {
+    if (this.#isEmpty) return [];
+    return this.tables.all("SELECT * FROM journal WHERE key = ?", digestOf(era, path));
+  }
+
+  /** Durable only after `flush`. A directory has no `file`. */
+  add(era: number, path: string, ino: number, file?: Item): void {
+    const state = file && !this.goesBack ? stateOf(file.record) : "";
+    const contents = file ? contentsOf(file) : "";
+    this.#pending.push([digestOf(era, path), ino, file?.record.ino ?? 0, contents, state]);
+  }
+
+  async flush(): Promise<void> {
+    while (this.#pending.length > 0) {
+      const entries = this.#pending.splice(0, ENTRIES_PER_BATCH);
+      const text = JSON.stringify({ ...this.head, entries }), name = digestOf(text);
+      const file = this.#file ??= { ino: await this.#newFile(name), entries: 0, batches: 0 };
+      await changeOne(this.env.volume, { ino: file.ino, set: [[PREFIX + name, text]] });
+      file.entries += entries.length;
+      if (++file.batches === BATCHES_PER_FILE || file.entries >= ENTRIES_PER_FILE) {
+        this.#file = null;
+      }
+    }
+  }
+
+  async #newFile(name: string): Promise<number> {
+    const { volume } = this.env;
+    const parent = await ensure(
+      volume,
+      { parent: this.home!.ino, name: FOLDER },
+      PRIVATE_DIRECTORY,
+    );
+    return await ensureRecordFile(volume, { parent, name });
+  }
+}

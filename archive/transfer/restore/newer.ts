@@ -1,0 +1,64 @@
+/**
+ * Decides what a recovery does with a file of the archive, given what earlier runs have brought and what
+ * users have done since.
+ *
+ * Invariant: only a file that a restore has made or found equal, and that nobody has changed since or has
+ * open for writing, gives way to newer contents. The archive still has its own.
+ */
+
+import { EBUSY } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, Link, Volume } from "../../../fs/live/volume.ts";
+import { inodeRecord, storedTime, timeOf } from "../../stored/catalog/record.ts";
+import { describeOne, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
+import { dataKeyOf } from "../../stored/pack/editions.ts";
+import { stampedPieces } from "../../stored/state/stamp.ts";
+import type { History } from "../history/history.ts";
+import type { Item } from "../history/inventory.ts";
+import { type JournalEntry, stateOf } from "./journal.ts";
+
+/** The entry by which the inode is still as a restore has left it. */
+export const untouchedBy = (entries: readonly JournalEntry[], info: InodeInfo) =>
+  entries.find(({ ino, state }) => ino === info.ino && state === stateOf(inodeRecord(info)));
+
+/** Whether the file had the item's contents before it was changed: it still has their stamp. */
+export function isEarlierCopyOf({ xattrs, crtime }: InodeInfo, { record, pieces }: Item): boolean {
+  // An inode that fsck has made anew has its old stamp too.
+  if (`${storedTime(crtime)}` !== `${record.crtime}`) return false;
+  const stamped = new Set(stampedPieces(xattrs).map(({ piece }) => dataKeyOf(piece)));
+  return pieces!.length > 0 && pieces!.every((piece) => stamped.has(dataKeyOf(piece)));
+}
+
+/** Whether the item follows the untouched file in the archive's history, and can take its place. */
+export function succeeds(
+  history: History,
+  { era, item: { record } }: { era: number; item: Item },
+  { archivedIno }: JournalEntry,
+  info: InodeInfo,
+): boolean {
+  if (!isFile(info) || !isFile(record) || info.retention || info.links.length > 1) return false;
+  if (record.ino === archivedIno) return BigInt(record.version) > info.dataVersion;
+  // After a save by rename the earlier file is gone. A log that was rotated lives on, and must stay.
+  const last = history.points.eras.get(era)?.last;
+  return millisecondsOf(timeOf(record.crtime)) > millisecondsOf(info.crtime) &&
+    last !== undefined && history.recordAt(last, archivedIno) === null;
+}
+
+/**
+ * Frees the name of an untouched file, or fails with EBUSY. The file is moved before the last look, so
+ * that nobody can open it by its name afterwards. A crash leaves it at `parked`.
+ */
+export async function removeUntouched(volume: Volume, info: InodeInfo, link: Link, parked: Link) {
+  const isUntouchedAt = async (at: Link, isMoved: boolean) => {
+    if (await volume.lookup(at) !== info.ino) return false;
+    if ((await volume.openForWriting([info.ino])).size > 0) return false;
+    const now = await describeOne(volume, info.ino), { ctime } = isMoved ? info : now;
+    return stateOf(inodeRecord({ ...now, ctime })) === stateOf(inodeRecord(info));
+  };
+  if (await isUntouchedAt(link, false)) {
+    await volume.rename(link, parked);
+    if (await isUntouchedAt(parked, true)) return await volume.remove(parked);
+    await volume.rename(parked, link);
+  }
+  throw new FsError(EBUSY, "it is in use");
+}

@@ -1,0 +1,56 @@
+/**
+ * The eras that this very volume has lived through. It has all their files but those that users have
+ * deleted since, so a recovery takes nothing from them.
+ *
+ * Invariant: in doubt an era is not the volume's own. A snapshot has the number of an era, but does not
+ * know its last point or its last packs.
+ */
+
+import type { ArchiveEnv } from "../../base/env.ts";
+import type { Home } from "../../stored/state/home.ts";
+import { PackRecords } from "../../stored/state/pack_records.ts";
+import type { Inventory } from "../history/inventory.ts";
+import type { OwnEras } from "../plan/planner.ts";
+
+type Site = ArchiveEnv & { readonly home: Home };
+
+/** The ids of the last points that the volume has written in its present era. */
+export async function lastPoints({ home, targets }: Site): Promise<string[]> {
+  const era = await home.get("era"), ids = new Set<string>();
+  for (const id of (await home.targetIds(targets.keys())).values()) {
+    const tip = await home.get(`chain.${id}`);
+    if (tip?.era === era) ids.add(tip.id);
+  }
+  return [...ids];
+}
+
+/** Call it before the volume begins another era. */
+export async function endEra(site: Site): Promise<void> {
+  await site.home.set(`ended.${(await site.home.get("era"))!}`, await lastPoints(site));
+}
+
+/** `earlier`: the `lastPoints` from before the catalog was read, since an agent may be writing more. */
+export async function ownEras(
+  site: Site,
+  { eras, history: { points }, packed }: Inventory,
+  earlier: readonly string[],
+): Promise<OwnEras> {
+  const { home, volume } = site, own = new Set<number>(), forked = new Set<number>();
+  const present = await home.get("era"), repairAt = (await volume.damage())?.lossyRepairAt ?? 0;
+  for (const era of eras) {
+    const known = era === present
+      ? [...earlier, ...await lastPoints(site)]
+      : await home.get(`ended.${era}`);
+    if (known === null || repairAt >= era) continue;
+    const last = points.eras.get(era)?.last;
+    if (last !== undefined && !known.includes(last.id)) continue;
+    if (points.ofEra(era).some(({ isFork }) => isFork)) continue;
+    own.add(era);
+    if (await home.get(`forked.${era}`)) forked.add(era);
+  }
+  const records = new PackRecords(site);
+  for (const [id, era] of packed.unrecorded) {
+    if (own.has(era) && await records.get(id) === null) forked.add(era);
+  }
+  return { own, forked };
+}

@@ -1,0 +1,53 @@
+/**
+ * A recovery is a `restore --all` into a volume that takes over an archive: a new one, or a snapshot. It
+ * can take several runs, between which users work. It ends with the volume's first restore point that
+ * is not partial, and a target that is adopted later begins it again. At other times `restore --all`
+ * undeletes, as a restore by name always does.
+ */
+
+import type { ArchiveEnv } from "../../base/env.ts";
+import { Home } from "../../stored/state/home.ts";
+import { isRestoreDue } from "../../stored/state/unread.ts";
+import type { Inventory } from "../history/inventory.ts";
+import type { RestoreRequest } from "../history/results.ts";
+import type { OwnEras } from "../plan/planner.ts";
+import { Journal } from "./journal.ts";
+import { lastPoints, ownEras } from "./own_eras.ts";
+
+export class Recovery {
+  #eras: OwnEras = { own: new Set(), forked: new Set() };
+
+  private constructor(
+    private readonly env: ArchiveEnv,
+    private readonly home: Home | null,
+    private readonly request: RestoreRequest,
+    private readonly lastPoints: readonly string[],
+    private isUnderWay: boolean,
+  ) {}
+
+  /** Call it before the catalog is read. `hasForeign`: some target is another volume's. */
+  static async begin(env: ArchiveEnv, request: RestoreRequest, hasForeign: boolean) {
+    const home = await Home.find(env.volume), site = home && { ...env, home };
+    const isDue = site === null || hasForeign || await isRestoreDue(site);
+    return new Recovery(env, home, request, site ? await lastPoints(site) : [], isDue);
+  }
+
+  /** The eras that the plan leaves out. */
+  readonly ownEras = async (inventory: Inventory): Promise<OwnEras | undefined> => {
+    const { env, home } = this, { newest } = inventory.history.points;
+    this.isUnderWay ||= newest !== undefined &&
+      (newest.partial || newest.era !== await home?.get("era"));
+    if (this.isUnderWay && home !== null) {
+      this.#eras = await ownEras({ ...env, home }, inventory, this.lastPoints);
+    }
+    return this.request.at === undefined ? this.#eras : undefined;
+  };
+
+  /** Call it before any pack gets its record. Null if no recovery is under way. */
+  async openJournal({ tables }: Inventory): Promise<Journal | null> {
+    if (!this.isUnderWay) return null;
+    const { env, request: { at = null, dryRun } } = this, home = await Home.find(env.volume);
+    if (!dryRun) { for (const era of this.#eras.forked) await home!.set(`forked.${era}`, true); }
+    return await Journal.load(env, home, tables, at);
+  }
+}

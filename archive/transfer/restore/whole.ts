@@ -1,0 +1,58 @@
+/**
+ * The proof that a restore of everything has brought all that the targets have. Only it ends the state in
+ * which nothing is reclaimed, and spares `adopt` from asking for another restore.
+ *
+ * It does not say that the packs' bytes are sound: `verify` reads those.
+ */
+
+import type { Home } from "../../stored/state/home.ts";
+import type { Source } from "../../stored/state/sources.ts";
+import type { Inventory } from "../history/inventory.ts";
+import { listingDigests } from "./coverage.ts";
+
+export interface Evidence {
+  readonly inventory: Inventory;
+  /** Of the targets' listings, from before the catalog was read. */
+  readonly digests: ReadonlyMap<string, string>;
+  /** The targets that another volume could write to then. */
+  readonly foreign: readonly Source[];
+  /** The paths of the plan, and those of them that the builder has made, found or named. */
+  readonly planned: number;
+  readonly settled: number;
+  readonly hasFailed: boolean;
+  readonly hasSkippedTree: boolean;
+}
+
+export class WholeRestore {
+  private constructor(private readonly digests: Evidence["digests"]) {}
+
+  /** Returns the proof, or the line that says why another restore may bring more. */
+  static async from(evidence: Evidence): Promise<WholeRestore | string> {
+    const { inventory: { packs, history, packed }, digests, foreign } = evidence;
+    const until = "nothing is reclaimed until `scoutfs archive restore --all` has";
+    if (!packs.isListComplete) {
+      return `not all targets were read: ${until} read all that the configuration names`;
+    }
+    if (history.hasObstacle || packed.unread.some(({ since }) => since === Infinity)) {
+      return `a part of the archive cannot be read now: ${until} read it`;
+    }
+    if (evidence.hasSkippedTree) {
+      return `a directory was left out: move aside what has its name; ${until} brought it back`;
+    }
+    if (evidence.hasFailed || evidence.settled < evidence.planned) {
+      return `not all paths were restored: ${until} brought them back`;
+    }
+    for (const source of foreign) {
+      const now = await listingDigests([source]);
+      if (now.entries().some(([id, digest]) => digests.get(id) === digest)) continue;
+      return `target ${source.target.name} has changed during the restore: ${until} read it again`;
+    }
+    return new WholeRestore(digests);
+  }
+
+  /** `wasPartial`: when the restore began. */
+  async record(home: Home, wasPartial: boolean): Promise<void> {
+    for (const [id, digest] of this.digests) await home.set(`restored.${id}`, digest);
+    if (wasPartial) await home.set("partial", false);
+  }
+}
