@@ -10,7 +10,9 @@ import { agentOf } from "../../../archive/transfer/agent.ts";
 import { Member } from "../../../archive/transfer/nodes/member.ts";
 import { readRoster, writeEntry } from "../../../archive/transfer/nodes/roster.ts";
 import { drain } from "../../../archive/upkeep/reclaim/drain.ts";
+import { rule } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";
+import { TapeSite } from "../stored/targets/tape/site.ts";
 import { before, textOf, textsOf, Yard } from "../upkeep/reclaim/yard.ts";
 import { allClear } from "./table.ts";
 
@@ -74,6 +76,15 @@ allClear("the target can be taken out", declare, {
     async "it lists no pack, and the volume counts on one"(y) {
       y.drop("packs/");
       assert.match(await answer(y), new RegExp(`^${y.packOf("x")}`));
+    },
+    async "it lists nothing of a cartridge that has turned up unread"() {
+      await using site = await TapeSite.begin({ targets: ["a", "lto"] });
+      site.set({ catalog: { ...site.policy.catalog, targets: ["a"] }, rules: [rule("", ["a"])] });
+      const records = site.target().shelf.requireRecords();
+      site.before(RAISING, () => records.update("A02", { isUnread: true }));
+      const { empty, left } = (await drain(await site.archive(), { target: "lto" }))!;
+      assert.equal(empty, null);
+      assert.match(left[0].reason, /A02/);
     },
     async "it is unmounted before the last look"(y) {
       const unmount = before(RAISING, () => y.places.a.fault = "unmounted");

@@ -6,6 +6,7 @@ import { readShelf } from "../../../archive/stored/catalog/shelf.ts";
 import { PackInventory } from "../../../archive/stored/copies/inventory.ts";
 import { keepingOf } from "../../../archive/stored/points/kept.ts";
 import { Condemned } from "../../../archive/stored/state/condemned.ts";
+import { PackRecords } from "../../../archive/stored/state/pack_records.ts";
 import { DeposedError, takeTerm } from "../../../archive/stored/state/term.ts";
 import { agentOf } from "../../../archive/transfer/agent.ts";
 import { LiveSet } from "../../../archive/upkeep/live_set.ts";
@@ -75,7 +76,7 @@ allClear("deleted nothing that is needed", declare, {
   },
   undone: {
     async "a file is restored and deleted again after the last look for files"() {
-      const [y] = await Yard.beforeRemoval();
+      const [y, pack] = await Yard.beforeRemoval();
       let hadX = 0;
       const thereAndBack = before(/^rename/, async () => {
         await y.restore({ paths: ["x"] });
@@ -83,6 +84,7 @@ allClear("deleted nothing that is needed", declare, {
         y.remove("x");
       });
       await y.reclaim({}, thereAndBack);
+      assert.equal((await new PackRecords(await y.open()).get(pack))?.copies.size, 1);
       assert.deepEqual(await y.textsAt(hadX), textsOf("x", "y"));
       assert.deepEqual([await y.restore({ paths: ["x"] }), await y.texts()], [
         [],
