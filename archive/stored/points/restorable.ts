@@ -22,7 +22,7 @@ export interface Restorable {
 }
 
 const catalogTapes = ({ policy, targets }: Archive): Target[] =>
-  policy.catalog.targets.map((name) => targets.get(name)!)
+  policy.catalog.targets.flatMap((name) => targets.get(name) ?? [])
     .filter((target) => tapesOf(target) !== null || target instanceof ElsewhereTarget);
 
 const NOTHING = { time: 0, seq: -1 };
