@@ -17,8 +17,13 @@ import { TO_READ } from "./directory.ts";
 import { limitOf, type Member, overLimit, type Packed, type StreamOptions } from "./packed.ts";
 import { asDamage, dataOf, fieldsOf, hasCodePage, nameOf } from "./zip_entries.ts";
 
+// All that one chunk unpacks to is in memory at once, which can be a thousand times as much.
+zip.configure({ chunkSize: 32 << 10 });
+
 const OPTIONS = {
   useWebWorkers: false,
+  // The runtime's decompressor accepts Deflate data that lacks its end.
+  useCompressionStream: false,
   // Names are judged one by one, as those of tar files are.
   filenameValidation: "tolerant",
   checkLocalDirectory: true,

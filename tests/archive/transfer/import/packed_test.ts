@@ -162,6 +162,17 @@ Deno.test("a bad header casts doubt on earlier members unless the checksum holds
   assert.match(`${await rig.import(await rig.pipe("rotten"), { to: "piped" })}`, /may be damaged/);
 });
 
+Deno.test("a zip member whose compression has no end is damaged, whatever its CRC says", async () => {
+  using rig = await ImportRig.begin();
+  // The first bit says that this block is the last.
+  rig.sh(
+    zipOf(
+      String.raw`z.writestr("f", "text", Z.ZIP_DEFLATED, 0); patch(b"\1\4\0\xfb", b"\0\4\0\xfb")`,
+    ),
+  );
+  assert.match(`${await rig.import("x.zip")}`, /^in\/f: it is damaged in the zip file/);
+});
+
 Deno.test("of many compressed files one is open at a time", async () => {
   using rig = await ImportRig.begin();
   const names = Array.from({ length: 20 }, (_, i) => `${i}.tzst`).join(" ");
