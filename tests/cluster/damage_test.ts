@@ -57,6 +57,9 @@ hostsTest("damage shows on every node until it is repaired, and loses no archive
     await scrape(),
     /^scoutfs_damage{kind="metadata",.*} 0$[^]*^scoutfs_damage_unknown{.*} 0$/m,
   );
+  // A file at an edge of the lost block can keep its name without its contents, and is then in the way.
+  const { err } = await agent.try("restore", "--dropped", "--dry-run");
+  for (const [, path] of err.matchAll(/^error: (\S+): exists/gm)) await leader.sh(`mv ${path} .`);
   const gone = FILES - Number(await leader.sh("ls d | wc -l")),
     verified = await agent.try("verify");
   assert.match(

@@ -117,6 +117,15 @@ allClear("already there", test, {
       const s = await archived();
       assert.ok(!await isThere(s, "plan", envWith(s, "open", () => s.put("plan", "plan B"))));
     },
+    async "the file grows just after it was read"() {
+      const s = await archived();
+      let wasOpened = false;
+      const step = (what: string) => {
+        if (wasOpened && what.startsWith("describe")) s.put("plan", "plan B");
+        wasOpened ||= what.startsWith("open");
+      };
+      assert.ok(!await isThere(s, "plan", s.env({ step })));
+    },
     async "the file is moved while it is read"() {
       const s = await archived();
       assert.ok(!await isThere(s, "plan", envWith(s, "open", () => s.move("plan", "away"))));

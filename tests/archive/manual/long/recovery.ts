@@ -18,6 +18,8 @@ procedureTest(
   ino=$(stat -c %i $MNT/mail/200); fstrim $MNT; down
   ${wipeInode("$ino")}
   fails 1 . scoutfs fsck -y $META $DATA; up; test ! -e $MNT/mail/200
+  # A file at the block's edge can keep its name without its contents, and is then in the way.
+  archive restore --dropped --dry-run >listed 2>&1 || rm $(grep -oP '^error: \K\S+(?=: exists)' listed)
   ${shown("recovery#after-fsck", { exit: 1, varies }, { varies }, { varies, before: COPY_AGAIN })}
   archive stage -r $MNT/mail; is "$(cat $MNT/mail/*)" "$(seq 400 | sort)"
   rm -r $MNT/mail

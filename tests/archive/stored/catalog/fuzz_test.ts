@@ -116,7 +116,7 @@ Deno.test("nonsense with right sums causes no defect and nothing outside its pla
     for (const path of s.disk.tree().keys()) assert.match(path, /^place($|\/)/);
     await s.restore().catch(refused);
     for (const path of s.disk.tree(s.disk.at(".archive/state").parent).keys()) {
-      assert.match(path, /^(state|restore|packs[/0-9a-f]*)$/);
+      assert.match(path, /^(state|restore|restored(\/[\w-]{16})?|packs[/0-9a-f]*)$/);
     }
   }
 });
