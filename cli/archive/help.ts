@@ -14,8 +14,8 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
   "Every day": {
     status: [
       "/mnt/vol/project",
-      "Without paths it shows the whole archive, which only root may see. The exit\n" +
-      "status is then 0 if all is well, 1 for a warning, and 2 if it is critical.",
+      "Without paths it shows the whole archive, which only root may see.\n" +
+      "Exit status without paths: 0 all is well, 1 warning, 2 critical.",
     ],
     copy: [
       "-r /mnt/vol/project",

@@ -19,12 +19,12 @@ const MOST_FILES = 10_000;
 
 function countOption(option: string, text: string): number {
   if (/^\d+$/.test(text) && +text >= 1 && +text <= MOST_FILES) return Number(text);
-  throw invalidValue(`--${option}: '${text}' is not a number from 1 to ${MOST_FILES}`);
+  throw invalidValue(`--max-${option}: '${text}' is not a number from 1 to ${MOST_FILES}`);
 }
 
 function requestOf({ files, bytes, loads, thaw = false }: RehearseOptions): RehearsalRequest {
   const size = parseBytes(bytes);
-  if (!size) throw invalidValue(`--bytes: '${bytes}' is not a size such as 10G`);
+  if (!size) throw invalidValue(`--max-bytes: '${bytes}' is not a size such as 10G`);
   return {
     files: countOption("files", files),
     bytes: size,

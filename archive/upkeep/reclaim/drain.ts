@@ -90,13 +90,14 @@ function destinationsOf({ policy, targets }: Archive, { target, to, keep }: Drai
   if (to?.includes(target)) throw invalid(`target ${target} cannot be drained onto itself`);
   const lists = policy.rules.map(({ copies }) => copies).filter((copies) => copies.length > 0);
   if (targetsInUse(policy).includes(target) && !(keep && to)) {
-    const advice = "copy its packs with --keep and --to, leave it out of catalog.targets and of " +
+    const advice =
+      "copy its packs with --keep and --onto, leave it out of catalog.targets and of " +
       "each rule's copies, let the agents reload, and drain it again";
     throw invalid(`target ${target} is still in use: ${advice}`);
   }
   const names = to ?? lists.reduce((all, list) => all.filter((name) => list.includes(name)));
   if (names.length > 0) return [...new Set(names)];
-  throw invalid("the rules have no target in common: say with --to where the packs go");
+  throw invalid("the rules have no target in common: say with --onto where the packs go");
 }
 
 /** `announce` gets the plan first. Null after a dry run. It can be run again after an interruption. */

@@ -13,7 +13,7 @@ import { verify } from "../../../../archive/upkeep/verify/verify.ts";
 import { offlineBlocks } from "../../model/disk.ts";
 import { rule } from "../../model/site.ts";
 import type { Step } from "../../model/volume.ts";
-import { STEP_STRIDE } from "../../../helpers/long.ts";
+import { STEP_STRIDE, TRIED_STEPS } from "../../../helpers/long.ts";
 import { before, GRACE, KEEP, overlapping, textsOf, Yard } from "./yard.ts";
 
 /** All is on `a`, and the configuration asks for `b`. `x` is deleted, `y` offline. */
@@ -89,7 +89,7 @@ Deno.test("a target that is in use, or no destination, is refused", async () => 
   await assert.rejects(drained(y, { target: "b", to: ["b"] }), /onto itself/);
   await assert.rejects(drained(y, { to: ["c"] }), /no target c/);
   y.set({ rules: [rule("x", ["b"]), rule("", ["c"])] });
-  await assert.rejects(drained(y), /say with --to/);
+  await assert.rejects(drained(y), /say with --onto/);
   y.places.b.fault = "unmounted";
   await assert.rejects(drained(y, { to: ["b"] }), /is it mounted/);
 });
@@ -155,7 +155,7 @@ Deno.test("the points of a former catalog target stay for keep, and no longer", 
   assert.deepEqual(await y.textsAt(undefined, ["a"]), textsOf("y", "z"));
 });
 
-Deno.test("a crash at any step of a drain loses nothing, and the next ends it", async () => {
+Deno.test(`a crash at ${TRIED_STEPS} of a drain loses nothing, and the next ends it`, async () => {
   const [start, hadX] = await begin(), changes: number[] = [];
   let count = 0;
   await drained(start.fork(), {}, (what) => {
