@@ -10,7 +10,7 @@ import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { newestStamp } from "../../../archive/stored/state/stamp.ts";
 import { onlineBlocks } from "../model/disk.ts";
 import { KILLED, rule } from "../model/site.ts";
-import { STEP_STRIDE } from "../../helpers/long.ts";
+import { STEP_STRIDE, TRIED_STEPS } from "../../helpers/long.ts";
 import { Rig } from "./rig.ts";
 
 const LARGE = 5 << 20, ROOMY = { packBytes: 64 << 20 };
@@ -238,7 +238,7 @@ Deno.test("7: a snapshot of the volume neither stores packs nor releases", async
 });
 
 for (const what of ["agent", "mount"]) {
-  Deno.test(`a crash of the ${what} at any step of the cycle loses nothing`, async () => {
+  Deno.test(`a crash of the ${what} at ${TRIED_STEPS} of the cycle loses nothing`, async () => {
     for (let crashAt = 0, steps = 1; crashAt < steps; crashAt += STEP_STRIDE) {
       const rig = await Rig.make(["a"], { packBytes: 16_384 });
       const files = [rig.file("d/small"), rig.file("large", 20_000)],

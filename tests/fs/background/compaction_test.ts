@@ -67,7 +67,7 @@ async function compactToEnd(meta: MemDevice, data: MemDevice, wanted: Set<string
   assert.equal(entries.symmetricDifference(wanted).size, 0);
 }
 
-Deno.test("compaction: logs become one sorted file, with a crash in any step", async () => {
+Deno.test("compaction: logs become one sorted file, with crashes in its steps", async () => {
   const volume = await volumeWithLogs();
   const wanted = survey(volume.meta).entries;
   await compactToEnd(volume.meta, volume.data, wanted);

@@ -18,7 +18,7 @@ import {
 import { openArchive } from "../../../../archive/stored/state/home.ts";
 import { FAULTS } from "../../model/target.ts";
 import { Scene } from "../../transfer/restore/scene.ts";
-import { sampleOr, STEP_STRIDE } from "../../../helpers/long.ts";
+import { sampleOr, STEP_STRIDE, TRIED_STEPS } from "../../../helpers/long.ts";
 
 /** From each target alone, and from all. */
 async function assertRestores(s: Scene): Promise<void> {
@@ -175,7 +175,7 @@ async function changedScene(): Promise<Scene> {
   return s;
 }
 
-Deno.test("the next point is right after a crash at any step", async () => {
+Deno.test(`the next point is right after a crash at ${TRIED_STEPS}`, async () => {
   for (let nr = 0, wasCut = true; wasCut; nr += STEP_STRIDE) {
     const s = await changedScene();
     wasCut = await s.interrupted(nr, async (env) => writePoint(await openArchive(env)));
@@ -184,7 +184,7 @@ Deno.test("the next point is right after a crash at any step", async () => {
   }
 });
 
-Deno.test("a point reaches all targets although another node overtook at any step", async () => {
+Deno.test(`a point reaches all targets although another node overtook at ${TRIED_STEPS}`, async () => {
   for (let nr = 0, left = -1; left < 0; nr += STEP_STRIDE) {
     const s = await changedScene();
     const step = async () => {

@@ -23,7 +23,7 @@ import { BLOCK, offlineBlocks } from "../../model/disk.ts";
 import { rule } from "../../model/site.ts";
 import { before, GRACE, KEEP, Yard } from "../../upkeep/reclaim/yard.ts";
 import { piecesIn } from "../../sim/audit.ts";
-import { sampleOr } from "../../../helpers/long.ts";
+import { sampleOr, TRIED_STEPS } from "../../../helpers/long.ts";
 import { examplesOf } from "../../manual/examples.ts";
 
 const CHUNK = 2 * BLOCK, PACK = 8 * CHUNK, SIZE = 4 * PACK + 100;
@@ -208,10 +208,10 @@ for (const format of [2, 3]) {
   });
 }
 
-Deno.test("a copy that is killed at any step resumes, and leaves only its stamp", async () => {
+Deno.test(`a copy that is killed at ${TRIED_STEPS} resumes, and leaves only its stamp`, async () => {
   const { y: start, ino } = await withFile(), sum = sumOf(start);
   let resumed = 0;
-  for (let nr = 0, wasKilled = true; wasKilled; nr += sampleOr(13, 7)) {
+  for (let nr = 0, wasKilled = true; wasKilled; nr += sampleOr(13, 1)) {
     const y = start.fork();
     wasKilled = await y.interrupted(
       nr,

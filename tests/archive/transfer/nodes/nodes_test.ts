@@ -100,7 +100,7 @@ Deno.test("an idle agent that is alone commits only for the catalog", async () =
   assert.equal(rig.disk.seq, seq);
 });
 
-Deno.test("a keeper that is frozen at any step is replaced, and spoils nothing later", async () => {
+Deno.test(`a keeper that is frozen at a sample of the steps is replaced, and spoils nothing later`, async () => {
   for (let at = 0; at < 900; at += sampleOr(3, 1) * 67) {
     const rig = await Rig.make(["a"], { ...SHARING, catalog: everyMs(2000) });
     await using cluster = new Cluster(rig);

@@ -13,7 +13,7 @@ import { versionsOf } from "../../../../archive/transfer/history/versions.ts";
 import { currentStamp } from "../../../../archive/stored/state/stamp.ts";
 import { memoryFile } from "../../model/site.ts";
 import { piecesIn } from "../../sim/audit.ts";
-import { sampleOr, STEP_STRIDE } from "../../../helpers/long.ts";
+import { sampleOr, STEP_STRIDE, TRIED_STEPS } from "../../../helpers/long.ts";
 import { Scene } from "./scene.ts";
 
 async function sample(names = ["a"]) {
@@ -63,7 +63,7 @@ Deno.test("points of a volume that adopted before restoring hide nothing", async
 });
 
 for (const way of ["in one step", "in the staging directory"]) {
-  Deno.test(`a restore that makes inodes ${way} goes on after a crash at any step`, async () => {
+  Deno.test(`a restore that makes inodes ${way} goes on after a crash at ${TRIED_STEPS}`, async () => {
     const { s, wanted } = await sample();
     for (let nr = 0, wasCut = true; wasCut; nr += STEP_STRIDE) {
       s.lose();

@@ -14,7 +14,7 @@ import type { Archive } from "../../../../archive/stored/state/home.ts";
 import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { rehearse } from "../../../../archive/upkeep/verify/rehearse/rehearse.ts";
 import { verify } from "../../../../archive/upkeep/verify/verify.ts";
-import { STEP_STRIDE } from "../../../helpers/long.ts";
+import { STEP_STRIDE, TRIED_STEPS } from "../../../helpers/long.ts";
 import { ModelPlace } from "../../model/target.ts";
 import { before, outsideStores, textOf, Yard } from "./yard.ts";
 
@@ -89,7 +89,7 @@ const OTHERS: Record<string, [start: () => Promise<Yard>, act: (y: Yard) => Prom
 const FALSE_ALARM = /^(warning|error|copied (?!pack))/;
 
 for (const [other, [begin, act]] of Object.entries(OTHERS)) {
-  Deno.test(`${other} before any step of a command raises no false alarm`, async () => {
+  Deno.test(`${other} before ${TRIED_STEPS} of a command raises no false alarm`, async () => {
     const start = await begin(), found: string[] = [];
     for (const [name, command] of Object.entries(COMMANDS)) {
       for (let nr = 1, hasRun = true; hasRun; nr += STEP_STRIDE) {

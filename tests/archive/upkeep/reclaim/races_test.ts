@@ -10,7 +10,7 @@ import { PackRecords } from "../../../../archive/stored/state/pack_records.ts";
 import type { Finding } from "../../../../archive/upkeep/verify/mend.ts";
 import { rehearse } from "../../../../archive/upkeep/verify/rehearse/rehearse.ts";
 import { verify } from "../../../../archive/upkeep/verify/verify.ts";
-import { sampleOr } from "../../../helpers/long.ts";
+import { sampleOr, TRIED_STEPS } from "../../../helpers/long.ts";
 import { ModelPlace } from "../../model/target.ts";
 import type { Step } from "../../model/volume.ts";
 import { before, KEEP, outsideStores, textsOf, Yard } from "./yard.ts";
@@ -26,7 +26,7 @@ async function addTargetC(y: Yard): Promise<void> {
 /** Each step runs both commands whole. */
 const RACE_STRIDE = sampleOr(63, 1);
 
-Deno.test("a drain before any step of reclaiming raises no alert and costs no file", async () => {
+Deno.test(`a drain before ${TRIED_STEPS} of reclaiming raises no alert and costs no file`, async () => {
   const [repacking, , hadZ] = await Yard.beforeRepacking(["a", "b"]);
   await addTargetC(repacking);
   repacking.use("b", "c");
@@ -44,7 +44,7 @@ Deno.test("a drain before any step of reclaiming raises no alert and costs no fi
   }
 });
 
-Deno.test("a pack that is reclaimed before any step of a drain is not called damaged", async () => {
+Deno.test(`a pack that is reclaimed before ${TRIED_STEPS} of a drain is not called damaged`, async () => {
   const [start, pack] = await Yard.beforeRemoval(["a", "b"]);
   await addTargetC(start);
   start.use("b", "c");

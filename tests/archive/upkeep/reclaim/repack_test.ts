@@ -8,7 +8,7 @@ import { adopt } from "../../../../archive/transfer/restore/adopt.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
 import { takeTerm } from "../../../../archive/stored/state/term.ts";
 import { BLOCK, offlineBlocks } from "../../model/disk.ts";
-import { STEP_STRIDE } from "../../../helpers/long.ts";
+import { STEP_STRIDE, TRIED_STEPS } from "../../../helpers/long.ts";
 import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
 Deno.test("a repacked pack goes although kept points name it, and no file is staged", async () => {
@@ -178,7 +178,7 @@ Deno.test("the keeper reclaims when it is due, and leaves thawing to the command
   assert.deepEqual([y.has(pack), y.keys("manifests/").length, y.alerts], [false, 1, ""]);
 });
 
-Deno.test("a crash at any step of repacking, merging and removing loses nothing", async () => {
+Deno.test(`a crash at ${TRIED_STEPS} of repacking, merging and removing loses nothing`, async () => {
   const [first, pack, hadZ] = await Yard.beforeRepacking(), second = first.fork();
   await second.until(({ remove }) => remove.length > 0);
   for (const start of [first, second]) {

@@ -12,7 +12,7 @@ import { sourceOf } from "../../../../../archive/base/target.ts";
 import { KILLED } from "../../../model/site.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "../suite.ts";
 import { HOUR, type Layout, MIB, TapeSite } from "./site.ts";
-import { sampleOr } from "../../../../helpers/long.ts";
+import { sampleOr, TRIED_STEPS } from "../../../../helpers/long.ts";
 
 const PACK = LARGE.subarray(0, MIB);
 
@@ -114,7 +114,7 @@ Deno.test("tape: only blank cartridges are labelled, and used ones only on deman
   assert.equal(library.sum("overwrites"), 0);
 });
 
-Deno.test("tape: a crash at any step loses no stored pack and overwrites nothing", async () => {
+Deno.test(`tape: a crash at ${TRIED_STEPS} loses no stored pack and overwrites nothing`, async () => {
   for (let nth = 1, isCut = true; isCut; nth += sampleOr(3, 1)) {
     await using site = await labelled({ cartridges: 3, capacity: 2.25 * MIB });
     const stored: string[] = [], bytes = LARGE.subarray(0, 300_000);
@@ -231,8 +231,8 @@ Deno.test("tape: a rebuild finds a reused cartridge that other checkpoints call 
   }
 });
 
-Deno.test("tape: a drain that is cut off at any step loses nothing", async () => {
-  for (let nth = 1, isCut = true; isCut; nth += 2) {
+Deno.test(`tape: a drain that is cut off at ${TRIED_STEPS} loses nothing`, async () => {
+  for (let nth = 1, isCut = true; isCut; nth += sampleOr(2, 1)) {
     await using site = await labelled({ cartridges: 2 });
     const keys = ["packs/a", "packs/b"], first = site.target();
     for (const key of keys) await first.store(key, sourceOf(SMALL));
