@@ -91,6 +91,8 @@ export interface SourceEntry extends Fields {
   } | undefined;
   /** Of a member of a stream: a later one has its name. */
   readonly isSuperseded?: boolean | undefined;
+  /** An earlier member with data has its name, and is not known to have the same contents. */
+  readonly replacesMember?: boolean | undefined;
   /** Of a member of a stream whose checksum is wrong, or cannot be reached. */
   readonly isDoubtful?: boolean | undefined;
   /** What could not be taken over. The entry then gives less access than its source. */
@@ -145,6 +147,8 @@ export type NotChecked =
   | "code_page"
   | "attributes"
   | "bag"
+  | "overwritten"
+  | "replaced"
   | "pipe"
   | "older_version";
 

@@ -75,21 +75,24 @@ const NOT_CHECKED: Record<NotChecked, string> = {
   no_checksum: "damage, since its compression has no checksum",
   code_page: "whether its names are in code page 437",
   attributes: "attributes that were left out",
+  overwritten: "the earlier contents of files that were changed before their copy",
+  replaced: "members that later ones of the same name have replaced",
   bag: "the manifests of a bag",
   pipe: "earlier streams, and what the maker of this one left out",
   older_version: "the number of files, which an older version did not count",
 };
 
-function needText({ proof, neededFor, uncopied, problems }: ImportStatus): string {
+function needText({ proof, neededFor, uncopied, withoutRule, problems }: ImportStatus): string {
   if (proof !== null) {
     const open = proof.notChecked.map((what) => NOT_CHECKED[what] ?? what).join("; ");
     return `the source can go, as it was at ${localTime(proof.asOf)}${
       open && ` (not checked: ${open})`
     }`;
   }
+  const noRule = `no rule copies ${counted(withoutRule, "imported file")}`;
   const why: Record<Need, string> = {
     unfinished: "the import goes on, or was interrupted and must be repeated",
-    uncopied: `${amountText(uncopied)} to be copied`,
+    uncopied: `${amountText(uncopied)} to be copied${withoutRule > 0 ? `, but ${noRule}` : ""}`,
     problems: `its import had ${counted(problems, "problem")}: repeat it to see them`,
     repeat: "stop its writers, and repeat the import until that finds nothing new",
     too_few_copies: "a target fails, or a copy is missing",
@@ -101,6 +104,8 @@ function needText({ proof, neededFor, uncopied, problems }: ImportStatus): strin
       "files that were already there had no copy to compare it with: repeat the import when they have one",
     removed:
       "imported files were removed, perhaps before their copy: repeat the import to get them back",
+    overwritten: "imported files were changed before their copy: repeat the import to see them",
+    no_rule: `${noRule}: change the rules, or accept that with \`scoutfs archive import --forget\``,
     empty: "no file was found in it: is it the right one, and mounted?",
   };
   return `keep the source: ${why[neededFor!]}`;

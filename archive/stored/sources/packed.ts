@@ -16,6 +16,8 @@ export interface Member {
   /** Its place in the file, which no other member has. */
   readonly at: number;
   readonly size: number;
+  /** Of a member of a zip file: its size and checksum. */
+  readonly contents?: string;
   /** What is no hole. */
   readonly ranges: readonly Range[];
   /** The data of those ranges. It can be read once, before the next member is asked for. */

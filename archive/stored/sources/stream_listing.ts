@@ -140,10 +140,19 @@ export class StreamListing extends Named implements SourceListing {
         yield listed;
         continue;
       }
-      const { path, inode } = listed, text = JSON.stringify({ ...listed, data: undefined });
+      const { path, inode } = listed, earlier = this.#named(table, path);
+      const contents = "fields" in one ? one.contents : undefined;
+      const areOfZip = contents !== undefined && earlier?.contents !== undefined;
+      // Unlike tar, zip never appends a newer version: such members are two files, as from a cloud drive.
+      if (areOfZip && earlier.contents !== contents) {
+        const problem = "two different members have this name, and only the later one is kept";
+        yield { where: `${packed.name}: ${path}`, name: path, problem };
+      }
+      const text = JSON.stringify({ ...listed, data: undefined, contents });
       this.#tables.run(`REPLACE INTO ${table} VALUES(?, ?)`, escaped(path), text);
       yield {
         ...listed,
+        replacesMember: !areOfZip && !!earlier?.location?.size && earlier.inode !== inode,
         isSuperseded: table === "passed" && this.#named("names", path)?.inode !== inode,
       };
     }
@@ -204,7 +213,7 @@ export class StreamListing extends Named implements SourceListing {
     }
   }
 
-  #named(table: string, path: string): SourceEntry | null {
+  #named(table: string, path: string): SourceEntry & Pick<Member, "contents"> | null {
     const sql = `SELECT entry FROM ${table} WHERE path = ?`;
     return JSON.parse(this.#tables.one<{ entry: string }>(sql, escaped(path))?.entry ?? "null");
   }

@@ -161,7 +161,7 @@ export class TarListing extends Named implements SourceListing {
     this.#tables = new Tables(env.spool);
     this.#tables.define(`
       CREATE TABLE members(id INTEGER PRIMARY KEY, isDirectory, isLinked DEFAULT 0, entry);
-      CREATE TABLE names(id INTEGER PRIMARY KEY, path TEXT UNIQUE, member);
+      CREATE TABLE names(id INTEGER PRIMARY KEY, path TEXT UNIQUE, member, replaces);
       CREATE TABLE problems(id INTEGER PRIMARY KEY, problem)`);
   }
 
@@ -208,7 +208,11 @@ export class TarListing extends Named implements SourceListing {
     try {
       const path = pathOf(header.path);
       const member = header.type === "1" ? this.#linked(header) : this.#member(tar, header, start);
-      this.#tables.run("REPLACE INTO names(path, member) VALUES(?, ?)", escaped(path), member);
+      const earlier = this.#named(path);
+      const replaces = earlier?.replaces ||
+        earlier && earlier.member !== member && entryOfRow(earlier).location?.size;
+      const sql = "REPLACE INTO names(path, member, replaces) VALUES(?, ?, ?)";
+      this.#tables.run(sql, escaped(path), member, replaces ? 1 : 0);
     } catch (e) {
       if (!(e instanceof FsError) || e instanceof SpoolError) throw e;
       this.#note({ where: `${tar.name}: ${header.path}`, name: header.path, problem: e.message });
@@ -267,7 +271,7 @@ export class TarListing extends Named implements SourceListing {
     // Sorted, each directory comes before those in it.
     tables.define(`CREATE TABLE directories AS ${NAMED} AND isDirectory ORDER BY path`);
     const directories =
-      "SELECT rowid AS id, path, member, isLinked, entry FROM directories WHERE 1";
+      "SELECT rowid AS id, path, member, replaces, isLinked, entry FROM directories WHERE 1";
     for (const row of tables.paged<Row>(directories, "rowid")) yield entryOfRow(row);
     for (const row of tables.paged<Row>(`${NAMED} AND NOT isDirectory`, "names.id")) {
       yield entryOfRow(row);
@@ -279,19 +283,25 @@ export class TarListing extends Named implements SourceListing {
   }
 }
 
-const NAMED = `SELECT names.id AS id, path, member, isDirectory, isLinked, entry
+const NAMED = `SELECT names.id AS id, path, member, replaces, isDirectory, isLinked, entry
   FROM names CROSS JOIN members WHERE members.id = member`;
 
 interface Row {
   readonly path: string;
   readonly member: number;
+  readonly replaces: number;
   readonly isDirectory: number;
   readonly isLinked: number;
   readonly entry: string;
 }
 
-const entryOfRow = ({ path, member, isLinked, entry }: Row): SourceEntry => (
-  { ...JSON.parse(entry), path: unescaped(path), inode: isLinked ? `${member}` : undefined }
+const entryOfRow = ({ path, member, replaces, isLinked, entry }: Row): SourceEntry => (
+  {
+    ...JSON.parse(entry),
+    path: unescaped(path),
+    inode: isLinked ? `${member}` : undefined,
+    replacesMember: replaces === 1,
+  }
 );
 
 /** They are copied for each member. A sparse member is read again without them. */

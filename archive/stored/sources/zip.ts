@@ -12,7 +12,7 @@ import { type LiveFile, openFile } from "../../../fs/live/file.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { survivable } from "../../base/errors.ts";
 import type { NotChecked, SourceProblem } from "../../base/import_source.ts";
-import { escaped, Tables } from "../../base/tables.ts";
+import { Tables } from "../../base/tables.ts";
 import { TO_READ } from "./directory.ts";
 import { limitOf, type Member, overLimit, type Packed, type StreamOptions } from "./packed.ts";
 import { asDamage, dataOf, fieldsOf, hasCodePage, nameOf } from "./zip_entries.ts";
@@ -95,8 +95,7 @@ export class ZipFile implements Packed {
     const { spool, monitor, signal } = this.env;
     await using file = await FileReader.open(this.name);
     using tables = new Tables(spool), phase = monitor.begin(`reading ${this.name}`, "member");
-    tables.define(`CREATE TABLE spans(start, end);
-      CREATE TABLE names(path TEXT PRIMARY KEY, contents) WITHOUT ROWID`);
+    tables.define("CREATE TABLE spans(start, end)");
     const reader = new zip.ZipReader(file, OPTIONS), limit = limitOf(this.options, file.size);
     let unpacked = 0;
     for await (const entry of this.#entriesOf(reader)) {
@@ -112,15 +111,13 @@ export class ZipFile implements Packed {
         continue;
       }
       if (hasCodePage(entry)) this.notChecked.add("code_page");
-      if (replacesOther(tables, fields.path, entry)) {
-        yield problem("two different members have this name, and only the later one is kept");
-      }
       const chunks = async function* () {
         if (unpacked + size > limit) throw overLimit(name, limit);
         unpacked += size;
         yield* dataOf(entry);
       };
-      yield { fields, at, size, ranges: [{ offset: 0, length: size }], chunks };
+      const contents = `${size} ${entry.crc32}`;
+      yield { fields, at, size, contents, ranges: [{ offset: 0, length: size }], chunks };
     }
     const problem = await this.#whatIsUnlisted(file, reader, tables);
     if (problem !== null) yield { where: this.name, problem };
@@ -160,12 +157,4 @@ export class ZipFile implements Packed {
 async function readLocalHeader(entry: zip.FileEntry): Promise<void> {
   await entry.getData(new zip.Uint8ArrayWriter(), { passThrough: true, signal: BEFORE_DATA })
     .catch((e) => e === BEFORE_DATA.reason || Promise.reject(asDamage(e)));
-}
-
-/** Unlike tar, zip never appends a newer version: such members are two files, as from a cloud drive. */
-function replacesOther(tables: Tables, path: string, entry: zip.FileEntry): boolean {
-  const sql = `INSERT INTO names VALUES(?, ?)
-    ON CONFLICT DO UPDATE SET contents = contents RETURNING contents`;
-  const contents = `${entry.uncompressedSize} ${entry.crc32}`;
-  return tables.lists(sql, escaped(path), contents)[0][0] !== contents;
 }

@@ -10,7 +10,7 @@ import { sha256Of } from "../pack/manifest.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { type Archive, ensureRecordFile, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeOne, describeOne, ensure } from "./inodes.ts";
-import { IMPORT_TOTALS, MADE_TOTALS } from "./origin.ts";
+import { IMPORT_TOTALS, MADE_TOTALS, NO_RULE_TOTALS, OVERWRITTEN_TOTALS } from "./origin.ts";
 
 /** What a source is known by (import/identity.ts). Paths are from its root. */
 export interface Holdings {
@@ -28,8 +28,10 @@ export interface Account {
   readonly inVolume: number;
   /** Of the latter, those that others have made, and whose contents could not be compared yet. */
   readonly uncompared: number;
-  /** What `Imports.made` gives until a file is removed. It is 0 if all had their copies already. */
+  /** What `Imports.made` gives until a file is removed. It is 0 if the targets had all of them already. */
   readonly made: number;
+  /** What `Imports.overwritten` gave when the run began, which has named those files. */
+  readonly overwritten?: number;
   readonly notChecked: readonly NotChecked[];
 }
 
@@ -116,9 +118,19 @@ export class Imports {
     return this.#total(IMPORT_TOTALS, nr);
   }
 
-  /** How many files with data the import has made, and the volume still has. */
+  /** How many files the import has made, and the volume still has. */
   async made(nr: number): Promise<number> {
     return (await this.#total(MADE_TOTALS, nr)).files;
+  }
+
+  /** How many files of the import have no copy, and are to get none. */
+  async withoutRule(nr: number): Promise<number> {
+    return (await this.#total(NO_RULE_TOTALS, nr)).files;
+  }
+
+  /** The sum of the inode numbers of the files that were written before their first copy. */
+  async overwritten(nr: number): Promise<number> {
+    return (await this.#total(OVERWRITTEN_TOTALS, nr)).bytes;
   }
 
   async #total(first: bigint, nr: number): Promise<Amount> {

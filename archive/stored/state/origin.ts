@@ -8,6 +8,7 @@
  * - It counts only for the version that the inode was made with, and only while that has no stamp.
  */
 
+import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import type { SourceLocation } from "../../base/import_source.ts";
 import { isCount, isText, parseJson } from "../../base/json.ts";
@@ -40,6 +41,37 @@ export const MADE_TOTALS = 1095910221n;
 /** It stays after the copy. Without it, a file that is removed would look like one that was copied. */
 export const madeTag = (nr: number): string => `scoutfs.hide.totl.archive.${MADE_TOTALS}.${nr}.0`;
 
+/** The totals of the imported files that no rule copies, and of those that were written before a copy. */
+export const NO_RULE_TOTALS = 1095910222n, OVERWRITTEN_TOTALS = 1095910223n;
+const NO_RULE_TAG = `scoutfs.hide.totl.archive.${NO_RULE_TOTALS}.`;
+
+export const overwrittenTag = (nr: number): string =>
+  `scoutfs.hide.totl.archive.${OVERWRITTEN_TOTALS}.${nr}.0`;
+
+/** What the source had of an imported inode (import/baseline.ts). */
+export const BASELINE = `${LOCAL_PREFIX}imported`;
+
+/** The number of the import that has made the file, until the file has its first copy. */
+function importOf({ xattrs }: InodeInfo): number | null {
+  const tag = xattrs.keys().find((name) => name.startsWith(TAG) || name.startsWith(NO_RULE_TAG));
+  return tag === undefined ? null : +tag.split(".").at(-2)!;
+}
+
+/** For a file that has no copy and is to get none. Null unless it was imported. */
+export function noRuleTagOf(info: InodeInfo): string | null {
+  const nr = importOf(info);
+  return nr === null ? null : `${NO_RULE_TAG}${nr}.0`;
+}
+
+/** What a copy of the file's present contents must note, if its imported contents never got one. */
+export function overwrittenAttributes(info: InodeInfo): (readonly [string, string])[] {
+  const nr = importOf(info);
+  if (nr === null) return [];
+  const baseline = parseJson<{ version?: string }>(info.xattrs.get(BASELINE) ?? "null", () => true);
+  const isAsImported = (baseline?.version ?? `${IMPORTED_VERSION}`) === `${info.dataVersion}`;
+  return isAsImported ? [] : [[overwrittenTag(nr), `${info.ino}`]];
+}
+
 export const originAttributes = (origin: Origin): (readonly [string, string])[] => [
   [ORIGIN, JSON.stringify(origin)],
   [importTag(origin.import), `${origin.size}`],
@@ -49,7 +81,7 @@ export const originAttributes = (origin: Origin): (readonly [string, string])[] 
 
 /** Those of a file's attributes that go when it needs its source no more. */
 export const originNames = (names: readonly string[]): string[] =>
-  names.filter((name) => name === ORIGIN || name.startsWith(TAG));
+  names.filter((name) => name === ORIGIN || name.startsWith(TAG) || name.startsWith(NO_RULE_TAG));
 
 const isOrigin = (o: Origin): boolean =>
   [o.import, o.size, o.at ?? 0, o.member ?? 0].every(isCount) &&

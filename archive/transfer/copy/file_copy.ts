@@ -15,6 +15,7 @@ import { outcome, type Subject } from "../../stored/copies/survey.ts";
 import { MAX_PIECES, type PackedFile, type Piece } from "../../stored/pack/manifest.ts";
 import type { Cut } from "../../stored/pack/writer.ts";
 import { millisecondsOf } from "../../stored/state/inodes.ts";
+import { overwrittenAttributes } from "../../stored/state/origin.ts";
 import { replaceableNames, unfinishedName } from "../../stored/state/stamp.ts";
 import type { OpenPack } from "./open_packs.ts";
 
@@ -136,6 +137,7 @@ export class FileCopy {
       isFirst: file.stamp === null && !this.isChanging,
       storedBytes: this.#storedBytes,
       had: [...new Set([...replaceableNames(file.info), ...this.#unfinished])],
+      marks: overwrittenAttributes(file.info),
       lastUse: placeAfterCopy(file, agent.clock.now()),
       begun: this.#begun!,
       changedAt: millisecondsOf(file.info.ctime),

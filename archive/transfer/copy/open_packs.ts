@@ -85,6 +85,8 @@ export interface Packed {
   readonly storedBytes: number;
   /** The names of its attributes. */
   readonly had: readonly string[];
+  /** Further attributes that it gets with its stamp. */
+  readonly marks: readonly (readonly [string, string])[];
   /** Its place in the queue for releasing, if it is to get one. */
   readonly lastUse: number | null;
   /** When the pack of its first piece was begun. */
@@ -546,7 +548,7 @@ async function rivalStamps(volume: Volume, files: readonly Packed[]) {
   return changes;
 }
 
-function changeOf({ outcome, stamp, had, lastUse }: Packed): InodeChange {
+function changeOf({ outcome, stamp, had, marks, lastUse }: Packed): InodeChange {
   const { set, remove } = stamping(stamp, had);
   const noted = had.filter((name) => CHANGED.isEntry(name)), { ino } = outcome;
   // Such a copy leaves the file in need of another, so it stays among the retries.
@@ -556,7 +558,7 @@ function changeOf({ outcome, stamp, had, lastUse }: Packed): InodeChange {
   const changing = had.filter((name) => CHANGING.isEntry(name));
   return {
     ino,
-    set: lastUse === null ? set : [...set, RELEASABLE.entry(lastUse)],
+    set: [...marks, ...set, ...lastUse === null ? [] : [RELEASABLE.entry(lastUse)]],
     remove: [...remove, ...retryNames(had), ...originNames(had), ...noted, ...changing],
   };
 }

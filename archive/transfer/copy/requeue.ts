@@ -4,7 +4,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
-import { awaitsItsImport, originNames, originOf } from "../../stored/state/origin.ts";
+import { awaitsItsImport, noRuleTagOf, originNames, originOf } from "../../stored/state/origin.ts";
 import {
   FOREVER,
   IMPORTED,
@@ -40,6 +40,16 @@ export interface RequeueOptions {
   ) => boolean;
 }
 
+/** Of a file that needs no pack. Once it is online it is not read from its source, but may lack a copy. */
+function changesOfImported({ info, stamp }: Subject): InodeChange[] {
+  const { ino, size, xattrs } = info, tag = stamp === null ? noRuleTagOf(info) : null;
+  const set = tag === null || xattrs.has(tag) ? [] : [[tag, `${size}`] as const];
+  const names = originOf(info) === null ? originNames([...xattrs.keys()]) : [];
+  const remove = names.filter((name) => name !== tag);
+  if (remove.length > 0) remove.push(...IMPORTED.entriesOf(info));
+  return set.length + remove.length === 0 ? [] : [{ ino, set, remove }];
+}
+
 /** Queues them or their packs, and returns them. Also mends the queue for releasing, and stamps. */
 export async function requeue(
   archive: Archive,
@@ -69,11 +79,7 @@ export async function requeue(
       if (place !== null) changes.push({ ino, set: [RELEASABLE.entry(place)] });
       const leftovers = file.stamp === null ? [] : leftoverNames(file.info, file.stamp);
       if (leftovers.length > 0) changes.push({ ino, remove: leftovers });
-      // An imported file that no rule copies needs its source only until it is online.
-      const remove = originOf(file.info) === null ? originNames([...file.info.xattrs.keys()]) : [];
-      if (remove.length > 0) {
-        changes.push({ ino, remove: [...remove, ...IMPORTED.entriesOf(file.info)] });
-      }
+      changes.push(...changesOfImported(file));
     } else if (isBefore({ seq: dataSeq, ino }, judged) && !isQueued(file.info)) await queue(file);
   }
   if (dryRun) return queued;

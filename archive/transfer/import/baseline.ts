@@ -7,7 +7,6 @@
  * linked or moved there is replaced or deleted.
  */
 
-import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { S_IFMT } from "../../../format/linux.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
@@ -16,8 +15,8 @@ import { parseJson } from "../../base/json.ts";
 import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
 import { sha256Of } from "../../stored/pack/manifest.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import { BASELINE } from "../../stored/state/origin.ts";
 
-const BASELINE = `${LOCAL_PREFIX}imported`;
 /** Of a file's names. Further ones are never replaced or deleted. */
 const MOST_NAMES = 2000;
 const ACL = /^system\.posix_acl_(access|default)$/, ATTRIBUTE = /^(user|trusted|security)\./;

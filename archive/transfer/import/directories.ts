@@ -28,6 +28,7 @@ import {
   isAsImported,
   merged,
 } from "./baseline.ts";
+import type { ListedPaths } from "./listed_paths.ts";
 import { CONFLICT, type Making, UNMOUNTED } from "./making.ts";
 
 /** A directory that the source describes. */
@@ -58,12 +59,12 @@ export class Directories {
   /** Most paths are in the same directory as the one before. */
   #last: Row | undefined;
 
-  /** `umask` is for the directories that the source says nothing of. `onUnusable`: nothing goes there. */
+  /** `umask` is for the directories that the source says nothing of. */
   constructor(
     private readonly making: Making,
     private readonly tables: Tables,
     private readonly request: { readonly to: string; readonly umask: number },
-    private readonly onUnusable: (path: string) => void,
+    private readonly listed: ListedPaths,
   ) {
     tables.define(
       "CREATE TABLE directories(id INTEGER PRIMARY KEY, path TEXT UNIQUE, ino, project, record, due)",
@@ -158,6 +159,8 @@ export class Directories {
   /** Removes an imported file whose name the source has given to a directory. */
   async #givesWay(path: string, link: Link, found: InodeInfo | FsError | null): Promise<boolean> {
     if (found === null || found instanceof FsError || isDirectory(found)) return false;
+    // A zip file or a bucket can have both a file and paths below its name.
+    if (this.listed.isEntered(path) === false) return false;
     const { making } = this;
     const base = isWithin(path, this.request.to) &&
       baselineAt(found, making.nr, making.inSource(path));
@@ -238,7 +241,7 @@ export class Directories {
     const project = `${dir?.project ?? 0}`,
       text = record ? JSON.stringify({ ...record, project }) : null;
     this.tables.run(sql, escaped(path), dir?.ino ?? null, project, text, due);
-    if (dir === null) this.onUnusable(path);
+    if (dir === null) this.listed.note(path, false);
   }
 
   #row(path: string): Row | undefined {

@@ -21,9 +21,11 @@ import { describeOne, isDirectory, isFile } from "../../stored/state/inodes.ts";
 import {
   IMPORTED_VERSION,
   importTag,
+  madeTag,
   type Origin,
   originAttributes,
   originOf,
+  overwrittenTag,
 } from "../../stored/state/origin.ts";
 import { trustedStamp } from "../../stored/state/stamp.ts";
 import {
@@ -50,6 +52,9 @@ const OTHER_CONTENTS = "exists with other contents, and was left as it is";
 const NO_COPY_YET =
   "what an earlier import has unpacked there has no copy yet, and was left as it is: " +
   "repeat the import when it is copied";
+const OVERWRITTEN =
+  "it was changed in the volume before its copy, so its earlier contents go with the source: " +
+  "to keep them, move it away and repeat the import";
 
 /** The inode that the first of several names has. */
 interface First {
@@ -59,7 +64,10 @@ interface First {
 
 function inodeOf({ link, record, origin, baseline, data }: WantedFile): WholeInode {
   const inode = newFile(link, { record, pieces: [] }, true);
-  if (origin === null) return { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline)] };
+  if (origin === null) {
+    const made = [madeTag(baseline.import), "0"] as const;
+    return { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline), made] };
+  }
   if (data !== undefined) return inode;
   const offline = { size: origin.size, dataVersion: IMPORTED_VERSION };
   const own = baselineAttribute({ ...baseline, version: `${IMPORTED_VERSION}` });
@@ -129,7 +137,7 @@ export class Files {
       if (typeof ino !== "number") continue;
       this.onChange(file.path);
       making.countImported(file.path, file.record.size);
-      if (file.origin !== null) making.account.made++;
+      making.account.made++;
       this.#remember(file, { ino, origin: file.origin });
     }
   }
@@ -200,6 +208,11 @@ export class Files {
       base.version === `${found.dataVersion}`;
     const isSame = isOpen ? await this.#compare(file, found) : base.isCompared;
     if (isSame === false) return making.problem(file.path, OTHER_CONTENTS), null;
+    const wasNeverCompared = base.isAdopted && !base.isCompared && !isOpen;
+    if (wasNeverCompared || found.xattrs.has(overwrittenTag(making.nr))) {
+      making.account.notChecked.add("overwritten");
+      making.note(file.path, OVERWRITTEN);
+    }
     const baseline = { ...renewed(base, file.baseline), isCompared: isSame };
     await making.update(file.path, found, hasSide(changes, "source") ? record : null, baseline);
     this.#keep(file, found, true);

@@ -17,7 +17,6 @@ import {
   closed,
   type DirectoryEnd,
   type Listed,
-  type NotChecked,
   type Selection,
   type SourceEntry,
   type SourceListing,
@@ -27,6 +26,7 @@ import { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { isUsersPath, isWithin, join } from "../history/paths.ts";
 import { Workshop } from "../build/workshop.ts";
+import { restorable } from "../../stored/points/restorable.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { type Account, Imports } from "../../stored/state/imports.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";
@@ -126,12 +126,7 @@ class Importer {
     );
     this.survey = new Survey(making, tables, request);
     this.#deletions = request.deletes ? new Deletions(making, listed, this.survey) : null;
-    this.#directories = new Directories(
-      making,
-      tables,
-      request,
-      (path) => listed.note(path, false),
-    );
+    this.#directories = new Directories(making, tables, request, listed);
     this.#files = new Files(
       making,
       tables,
@@ -198,7 +193,7 @@ class Importer {
         `${listing.name}: it has ${inSource} files, but ${inVolume} were imported`,
       );
     }
-    const notChecked = new Set<NotChecked>(ending?.notChecked);
+    const notChecked = new Set([...ending?.notChecked ?? [], ...making.account.notChecked]);
     if (excludes.length > 0) notChecked.add("excluded");
     if (listing.isPipe) notChecked.add("pipe");
     if (this.lists.hasUncheckedBag) notChecked.add("bag");
@@ -207,6 +202,7 @@ class Importer {
       inSource,
       inVolume,
       uncompared: making.account.uncompared,
+      overwritten: making.overwritten,
       notChecked: [...notChecked],
     };
   }
@@ -238,6 +234,10 @@ class Importer {
         const { inode, data, isSuperseded, isDoubtful } = one,
           member = { inode, data, isSuperseded, isDoubtful };
         const baseline = baselineOf(making.nr, one, record);
+        if (one.replacesMember) {
+          making.account.notChecked.add("replaced");
+          making.note(path, "an earlier member has this name too, and only the later one is kept");
+        }
         this.#listed.note(path, isDirectory(one));
         if (isDirectory(one)) directories.set(path, { record, baseline });
         else files.push({ path, record, baseline, origin: this.#originOf(one), ...member });
@@ -321,7 +321,8 @@ export async function importTree(
   using tables = new Tables(archive.spool);
   const imports = new Imports(archive), sampler = new Sampler(listing);
   const { nr, earlier, hasOthers } = await identify(imports, listing);
-  const orders = { nr, to, dropsChecksums: request.dropsChecksums ?? false },
+  const overwritten = await imports.overwritten(nr);
+  const orders = { nr, to, overwritten, dropsChecksums: request.dropsChecksums ?? false },
     began = archive.clock.now();
   const making = new Making(
     archive,
@@ -364,10 +365,11 @@ export async function importTree(
   const ended = (isQuiet && earlier?.to === to ? earlier.ended : null) ?? archive.clock.now();
   const checked = isQuiet || listing.kind !== "tree" ? began : undefined;
   // In this order, a file that is removed meanwhile is not taken for a copied one.
-  const uncopied = await imports.uncopied(nr), left = await imports.made(nr);
-  const made = Math.max(left, madeBefore + making.account.made),
-    areAllCopied = uncopied.files === 0 && left === made;
-  const account = { ...counted, made: areAllCopied ? 0 : made };
+  const isStored = ((await restorable(archive)).time ?? 0) > ended &&
+    (await imports.uncopied(nr)).files === 0 && await imports.withoutRule(nr) === 0 &&
+    await imports.overwritten(nr) === overwritten;
+  const left = await imports.made(nr), made = Math.max(left, madeBefore + making.account.made);
+  const account = { ...counted, made: isStored && left === made ? 0 : made };
   await imports.put({ ...record, ended, checked, problems, holds, account });
   return making.counts;
 }

@@ -7,7 +7,7 @@ import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo, Link, WholeInode } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { SpoolError, survivable } from "../../base/errors.ts";
-import type { SourceEntry } from "../../base/import_source.ts";
+import type { NotChecked, SourceEntry } from "../../base/import_source.ts";
 import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
 import { IMAGINED } from "../build/new_inodes.ts";
 import { namesOf } from "../history/paths.ts";
@@ -69,6 +69,8 @@ interface Orders {
   readonly nr: number;
   readonly to: string;
   readonly dropsChecksums: boolean;
+  /** What `Imports.overwritten` gave before the run. */
+  readonly overwritten: number;
 }
 
 /** All that a user can change of a file. */
@@ -87,10 +89,11 @@ const stateOf = ({ ino, dataVersion, size, mtime, mode, uid, gid, xattrs }: Inod
 export class Making {
   readonly nr: number;
   readonly dropsChecksums: boolean;
+  readonly overwritten: number;
   readonly #to: string;
   #deviceBytes: number | undefined;
   /** For the run's `Account`. `made` is by how much this run has changed that count. */
-  readonly account = { uncompared: 0, made: 0 };
+  readonly account = { uncompared: 0, made: 0, notChecked: new Set<NotChecked>() };
   readonly counts: ImportCounts = {
     imported: 0,
     bytes: 0,
@@ -110,6 +113,7 @@ export class Making {
     private readonly tell: (event: ImportEvent) => void,
   ) {
     ({ nr: this.nr, to: this.#to, dropsChecksums: this.dropsChecksums } = orders);
+    this.overwritten = orders.overwritten;
   }
 
   /** From the source's root, of a path of the volume that is within the import. */

@@ -17,6 +17,8 @@ export interface ImportStatus {
   /** From the volume's root. */
   readonly path: string;
   readonly uncopied: Amount;
+  /** How many of its files no rule copies. */
+  readonly withoutRule: number;
   /** Exactly one of these two is null. */
   readonly proof: SourceCanGo | null;
   readonly neededFor: Need | null;
@@ -37,6 +39,8 @@ export type Need =
   | "other_import"
   | "uncompared"
   | "removed"
+  | "overwritten"
+  | "no_rule"
   | "empty";
 
 /** What the status says of the archive as a whole. */
@@ -52,6 +56,8 @@ interface Evidence {
   readonly uncopied: Amount;
   /** The files that it has made, and nobody has removed. */
   readonly made: number;
+  readonly withoutRule: number;
+  readonly overwritten: number;
   /** The time of the newest restore point that needs no host. */
   readonly restorableAt: number | null;
 }
@@ -98,7 +104,7 @@ export class SourceCanGo {
   }
 
   static #alone(
-    { record, uncopied, made, restorableAt }: Evidence,
+    { record, uncopied, made, withoutRule, overwritten, restorableAt }: Evidence,
     safety: Safety,
   ): SourceCanGo | Need {
     const { ended, checked, problems } = record, account = accountOf(record);
@@ -113,6 +119,8 @@ export class SourceCanGo {
     if (account.inSource === 0) return "empty";
     if (account.uncompared > 0) return "uncompared";
     if (made < account.made) return "removed";
+    if (overwritten !== 0 && overwritten !== account.overwritten) return "overwritten";
+    if (withoutRule > 0) return "no_rule";
     return new SourceCanGo(checked, account.notChecked);
   }
 }
@@ -124,7 +132,10 @@ export async function importEvidence(archive: Archive): Promise<Evidence[]> {
     {
       record,
       restorableAt,
+      // In the order in which a file can pass from one total to the next.
       uncopied: await imports.uncopied(record.nr),
+      withoutRule: await imports.withoutRule(record.nr),
+      overwritten: await imports.overwritten(record.nr),
       made: await imports.made(record.nr),
     }
   ));
@@ -133,8 +144,8 @@ export async function importEvidence(archive: Archive): Promise<Evidence[]> {
 /** A file that was copied after `safety` was found out may lack a copy, so `all` must be older. */
 export function importStatuses(all: readonly Evidence[], safety: Safety): ImportStatus[] {
   return SourceCanGo.from(all, safety).map((answer, i) => {
-    const { record: { name, to, problems, checked = null }, uncopied } = all[i];
+    const { record: { name, to, problems, checked = null }, uncopied, withoutRule } = all[i];
     const [proof, neededFor] = answer instanceof SourceCanGo ? [answer, null] : [null, answer];
-    return { source: name, path: to, uncopied, proof, neededFor, problems, checked };
+    return { source: name, path: to, uncopied, withoutRule, proof, neededFor, problems, checked };
   });
 }

@@ -4,7 +4,8 @@
  *
  * A directory that a run has imported without a remark gets a *fingerprint*: a hash of the source's
  * digest and of its own times and size in the volume, which move with each name that is made or removed.
- * What a user does to a file in it needs no second look: the volume's change stays in any case.
+ * What a user does to a file in it needs no second look: the volume's change stays in any case. But a file
+ * that was written before its copy has to be named, so each further one outdates all fingerprints.
  *
  * Invariants:
  * - Whatever is unknown, unreadable or was reported counts as changed.
@@ -68,7 +69,13 @@ export class Survey {
     if (listing.digestOf === undefined) return;
     // A repair can remove names and leave the times as they are.
     const repaired = (await making.archive.volume.damage())?.lossyRepairAt ?? 0;
-    this.#terms = JSON.stringify([EDITION, making.nr, excludes.toSorted(), repaired]);
+    this.#terms = JSON.stringify([
+      EDITION,
+      making.nr,
+      excludes.toSorted(),
+      repaired,
+      making.overwritten,
+    ]);
     this.#maySkip = maySkip;
     using phase = making.archive.monitor.begin("looking for changes", "directory");
     await this.#compare("", await making.findPath(to), isExcluded);

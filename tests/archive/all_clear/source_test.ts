@@ -6,7 +6,7 @@ import { listLocal } from "../../../archive/stored/sources/open.ts";
 import { type ImportRecord, Imports } from "../../../archive/stored/state/imports.ts";
 import { importEvidence, importStatuses } from "../../../archive/transfer/import/status.ts";
 import { FaultyS3 } from "../../helpers/faulty_s3.ts";
-import { KILLED } from "../model/site.ts";
+import { KILLED, rule } from "../model/site.ts";
 import { bucketAt, serve } from "../transfer/import/bucket.ts";
 import { ImportRig } from "../transfer/import/rig.ts";
 import { allClear } from "./table.ts";
@@ -43,6 +43,11 @@ async function says(rig: ImportRig, ...needs: string[]): Promise<void> {
 /** After the agent has done all that it can. */
 const endsWith = (rig: ImportRig, ...needs: string[]) => rig.once().then(() => says(rig, ...needs));
 
+async function canGoWithout(rig: ImportRig, ...notChecked: string[]): Promise<void> {
+  await rig.once();
+  assert.deepEqual((await rig.status()).imports[0].proof?.notChecked, notChecked);
+}
+
 const listingOf = (rig: ImportRig, name: string): Promise<SourceListing> =>
   listLocal(rig.env(), [`${rig.place.dir}/${name}`], { volumeDevice: -1, idOf: () => null });
 
@@ -64,6 +69,17 @@ allClear<Case>("the source can go", test, {
         await endsWith(rig, "empty");
       },
     ),
+    ...each(["src", "x.tgz"], "a rule asks for no copy", async (rig, source) => {
+      rig.set({ rules: [rule("in/b", []), rule("", ["a"])] });
+      for (const _ of [1, 2]) await rig.import(source);
+      await endsWith(rig, source === "src" ? "uncopied" : "no_rule");
+      assert.equal((await rig.status()).imports[0].withoutRule, 1);
+      await rig.stage();
+      await endsWith(rig, "no_rule");
+      rig.set({ rules: [rule("", ["a"])] });
+      await rig.once();
+      await canGoWithout(rig);
+    }),
     async "a pattern excludes everything"(rig) {
       await rig.import("x.zip", { excludes: ["?"] });
       await endsWith(rig, "empty");
@@ -87,6 +103,17 @@ allClear<Case>("the source can go", test, {
     },
   },
   names: {
+    ...each(FILES, "a file and a folder have one name", async (rig, source) => {
+      rig.sh(`mkdir a; echo below >a/b; tar rf x.tar a/b; gzip <x.tar >x.tgz; zip -q x.zip a/b`);
+      for (const _ of [1, 2]) assert.match(`${await rig.import(source)}`, /^in\/a: /);
+      await endsWith(rig, "problems");
+    }),
+    ...each(FILES, "two files of one import have a member of one name", async (rig, source) => {
+      repack(rig, `mv ${source} first; rm src/[bc]; ${ROT} src/a`);
+      const lines = [...await rig.import(`first ${source}`), ...rig.notes];
+      assert.match(`${lines}`, /^(in\/|x.zip: )a: [^:]* only the later one is kept$/);
+      await (source === "x.zip" ? endsWith(rig, "problems") : canGoWithout(rig, "replaced"));
+    }),
     ...each(FILES, "another delivery has its name", async (rig, source) => {
       await rig.import(source);
       await rig.once();
@@ -126,6 +153,21 @@ allClear<Case>("the source can go", test, {
     ),
   },
   meanwhile: {
+    ...each(["src", ...FILES], "a file is overwritten before its copy", async (rig, source) => {
+      const { disk } = rig;
+      for (const _ of [1, 2]) await rig.import(source);
+      disk.truncate(rig.ino("in/b"), 0);
+      await endsWith(rig, "overwritten");
+      disk.truncate(rig.ino("in/c"), 0);
+      for (const _ of [1, 2]) {
+        assert.deepEqual(await rig.import(source), []);
+        assert.match(`${rig.notes}`, /^in\/b: it was changed [^/]*$/);
+        await canGoWithout(rig, "overwritten");
+      }
+      disk.rename(disk.at("in/b"), disk.at("in/mine"));
+      for (const _ of [1, 2]) await rig.import(source);
+      await canGoWithout(rig);
+    }),
     ...each(FILES, "it is replaced while it is read", async (rig, source) => {
       const listing = await listingOf(rig, source);
       repack(rig, `${ROT} src/a; ln ${source} old`);
@@ -153,6 +195,14 @@ allClear<Case>("the source can go", test, {
         await endsWith(rig, "can go");
       },
     ),
+    ...each(["ln -s a", "touch"], "a file without data is removed too early", async (rig, make) => {
+      rig.sh(`${make} src/d`);
+      await rig.import();
+      await rig.copy();
+      await rig.import();
+      rig.disk.remove(rig.disk.at("in/d"));
+      await endsWith(rig, "removed");
+    }),
     async "a damaged copy takes its place for a while"(rig) {
       await rig.import("x.tgz");
       rig.sh(`${ROT} x.tgz`);

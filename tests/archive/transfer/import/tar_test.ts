@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { DamageError } from "../../../../archive/base/errors.ts";
 import { sparseMember } from "../../../../archive/stored/sources/tar_members.ts";
 import { TarListing } from "../../../../archive/stored/sources/tar_listing.ts";
+import { Imports } from "../../../../archive/stored/state/imports.ts";
+import { BASELINE, madeTag } from "../../../../archive/stored/state/origin.ts";
 import { EINVAL } from "../../../../format/errno.ts";
 import { bytesOfText } from "../../../../format/text.ts";
 import { FsError } from "../../../../fs/io/errors.ts";
@@ -114,9 +116,8 @@ with T.open("x.tar", "w") as tar:
     0o640,
     0o600,
   ]);
-  assert.ok(
-    rig.disk.get(rig.ino("in/forged")).xattrs.keys().every((name) => name.endsWith(".imported")),
-  );
+  const [{ nr }] = await new Imports(await rig.archive()).all();
+  assert.deepEqual([...rig.disk.get(rig.ino("in/forged")).xattrs.keys()], [BASELINE, madeTag(nr)]);
   assert.equal(rig.disk.get(secret.ino).links.length, 1);
 });
 
