@@ -1,6 +1,6 @@
 /**
- * 5cb9a8d on an archive that has each object, field and attribute which it does not know, and today's
- * program on what it leaves. It needs `SCOUTFS_LONG=1`, and takes 5cb9a8d from the repository's history.
+ * 0.2 and 0.3 on an archive with objects, fields and attributes that they do not know, and today's
+ * program on what they leave. It needs `SCOUTFS_LONG=1`, and takes them from the repository's history.
  */
 
 import assert from "node:assert/strict";
@@ -9,6 +9,7 @@ import { TargetError } from "../../../archive/base/errors.ts";
 import { auditCatalog } from "../../../archive/stored/points/audit.ts";
 import { storeConfiguration } from "../../../archive/stored/state/configurations.ts";
 import { setLimits } from "../../../archive/stored/state/quotas.ts";
+import { adopt } from "../../../archive/transfer/restore/adopt.ts";
 import { verify } from "../../../archive/upkeep/verify/verify.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { checkoutOf } from "../../helpers/checkout.ts";
@@ -29,9 +30,16 @@ function handOver(from: Yard, to: Yard): void {
 }
 
 async function withNovelties(): Promise<Yard> {
-  const yard = await Yard.begin(["a", "b"]), { disk } = yard;
-  yard.set({ chunkBytes: BLOCK, text: 'mount = "/mnt"\n' });
+  const yard = await Yard.begin(["a", "b"]);
+  yard.set({ chunkBytes: BLOCK });
   await yard.pack("gone", "grown", "tree/f", "saved");
+  yard.lose();
+  await yard.restore();
+  await adopt(yard.env());
+  await yard.stage();
+  yard.set({ text: 'mount = "/mnt"\n' });
+  const { disk } = yard;
+  assert.notEqual(disk.lookup(disk.at(".archive/restored")), null);
   const ino = (path: string) => disk.tree().get(path)!.ino;
   await pin(await yard.open(), [ino("tree")], { until: null, dryRun: false }, () => {});
   await setLimits(await yard.open(), { kind: "user", id: "9" }, { files: 5 });
@@ -58,12 +66,12 @@ async function withNovelties(): Promise<Yard> {
   return yard;
 }
 
-if (Deno.env.get("SCOUTFS_LONG") === "1") {
-  Deno.test("5cb9a8d runs, reclaims and restores today's archive, and today's program its", async () => {
+for (const commit of Deno.env.get("SCOUTFS_LONG") === "1" ? ["5cb9a8d", "49acf4c4"] : []) {
+  Deno.test(`${commit} runs, reclaims and restores today's archive, and today's program its`, async () => {
     await using stack = new AsyncDisposableStack();
     const dir = stack.adopt(Deno.makeTempDirSync(), (d) => Deno.remove(d, { recursive: true }));
     const module = await import(
-      `${await checkoutOf("5cb9a8d", dir)}/tests/archive/reclaim/yard.ts`
+      `${await checkoutOf(commit, dir)}/tests/archive/reclaim/yard.ts`
     );
     const today = await withNovelties(), older: Yard = await module.Yard.begin(["a", "b"]);
     const texts = { grown: `${textOf("grown")}more`, "tree/f": textOf("tree/f"), saved: "anew" };
