@@ -64,7 +64,7 @@ archiveTest(
   fails 64 'share 3/2: it must be' archive restore --all --share 3/2
   fails 64 'either paths or --all' archive restore
   fails 64 'Did you mean restore' archive restor
-  fails 64 'one of: init, upgrade, run' scoutfs archive
+  fails 64 'one of: status, copy, release' scoutfs archive
   down`,
 );
 
