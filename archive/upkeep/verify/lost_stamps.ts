@@ -20,6 +20,8 @@ import { UNSTAMPED } from "../../stored/state/queues.ts";
 import { isChanging, newestStamp, type Stamp, stamping } from "../../stored/state/stamp.ts";
 
 const BATCH = 1024;
+/** Where a restore puts a file whose name is taken. The number is that of its inode in the archive. */
+const PUT_ASIDE = /(?:^|\/)lost\+found\/#(\d{1,15})[./]/;
 
 /** An inode as the archive knows it. */
 interface Identity {
@@ -72,6 +74,8 @@ async function* otherIdentities(
   for (const era of inventory.eras.filter((era) => era <= present)) {
     const inos = new Set<number>();
     for (const path of file.paths) {
+      const [, archived] = PUT_ASIDE.exec(path) ?? [];
+      if (archived !== undefined) inos.add(Number(archived));
       for (const { ino } of history.holders(era, path)) inos.add(ino);
       for (const ino of await packed.inodesAt(era, path)) inos.add(ino);
     }

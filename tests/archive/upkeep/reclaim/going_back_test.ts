@@ -605,3 +605,16 @@ Deno.test("a first point that arrived damaged is not taken for a lost one", asyn
   await y.reclaim();
   assert.deepEqual([y.alerts, await reasons(y), await y.textsAt()], ["", [], textsOf("x")]);
 });
+
+Deno.test("a file that a restore has put aside gets a lost stamp back before any point has it", async () => {
+  const y = await Yard.begin();
+  await y.pack("changed");
+  const snapshot = y.disk.snapshot(), aside = `lost+found/#${y.put("changed", "later")}/changed`;
+  await y.run();
+  y.disk = snapshot;
+  await y.restore();
+  y.disk.edit(y.disk.tree().get(aside)!.ino).xattrs.clear();
+  await adopt(y.env());
+  await y.verify();
+  assert.equal((await y.texts())[aside], "later");
+});
