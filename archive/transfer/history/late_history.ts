@@ -6,7 +6,9 @@
  */
 
 import { S_IFMT } from "../../../format/linux.ts";
+import { timeOf } from "../../stored/catalog/record.ts";
 import { dataKeyOf } from "../../stored/pack/editions.ts";
+import { millisecondsOf } from "../../stored/state/inodes.ts";
 import { recordPathOf } from "../../stored/state/pack_records.ts";
 import type { Point } from "./history.ts";
 import type { Inventory, Item } from "./inventory.ts";
@@ -47,7 +49,11 @@ export class LateHistory {
   #judge(id: string): boolean {
     const { packs } = this.inventory, { since, locations } = packs.get(id);
     const late = locations.filter(({ target }) => this.targets.includes(target.name));
-    if (late.length === 0 || since <= (this.#read?.nr ?? 0)) return false;
+    if (since <= (this.#read?.nr ?? 0)) return false;
+    // Only the late points tell of a pack that no target has, and its files must be named.
+    if (late.length === 0) {
+      return this.hasPoints && locations.length === 0 && !this.#wasRestored(id);
+    }
     // A restore may have found it by its manifest. But a repair can also have copied it since.
     const mayBeKnown = late.length < locations.length || !packs.isListComplete;
     return !mayBeKnown || !this.#wasRestored(id);
@@ -116,13 +122,20 @@ export class LateHistories {
  * Whether the volumes after the era have never known the item's contents, as when its target was away
  * during their restore. Their own file of that name then does not supersede it.
  */
-export function wasNeverSeen({ history }: Inventory, era: number, { pieces }: Item): boolean {
+export function wasNeverSeen(
+  { history }: Inventory,
+  era: number,
+  { record, pieces }: Item,
+  theirs: Item,
+): boolean {
   const { eras } = history.points, volume = eras.get(era)?.last.volume;
   const later = [...eras].filter(([other]) => other > era);
   const isSeen = (pack: string) =>
     later.some(([other]) => history.holders(other, recordPathOf(pack)).length > 0);
-  return later.some(([, { last }]) => last.volume !== volume) &&
-    pieces !== null && !pieces.every(({ pack }) => isSeen(pack));
+  if (pieces === null || later.every(([, { last }]) => last.volume === volume)) return false;
+  if (pieces.length > 0) return !pieces.every(({ pack }) => isSeen(pack));
+  // No pack tells of a link or an empty file. But a restore keeps the time of the last change.
+  return millisecondsOf(timeOf(theirs.record.ctime)) < millisecondsOf(timeOf(record.ctime));
 }
 
 export const contentsKeyOf = ({ record: { mode, target, rdev }, pieces }: Item): string =>

@@ -23,7 +23,7 @@ import type { Plan } from "./plan.ts";
 import { versionBefore } from "../history/predecessors.ts";
 import type { Tell } from "../history/results.ts";
 
-const LOST = "lost+found";
+export const LOST = "lost+found";
 
 export interface OwnEras {
   /** The eras whose restore points add nothing: the volume has their files, or users have deleted them. */
@@ -384,7 +384,7 @@ class EraPlanner {
     if (at !== undefined || this.era >= (this.#history.points.newest?.era ?? 0)) return false;
     const later = plan.laterFileAt(path, this.era);
     return later !== null && !haveSameContents(later, item) &&
-      wasNeverSeen(inventory, this.era, item);
+      wasNeverSeen(inventory, this.era, item, later);
   }
 
   /** What the later volume has under the path keeps it. */

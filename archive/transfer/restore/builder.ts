@@ -150,6 +150,7 @@ export class Builder {
     const isUnfinished = dir.item !== null && info?.xattrs.has(UNFINISHED) === true;
     this.#plan.setDirectory(dir, info?.ino ?? DELETED, isUnfinished);
     this.#building.forgo(dir.item);
+    if (info === undefined) this.#building.tellGone({ parent, path: dir.path });
     const isInPlace = info?.links[0].parent === parent && info.links[0].name === nameOf(dir.path);
     const difference = info && dir.item && !isUnfinished && differenceOf(info, dir.item.record);
     if (difference) this.#building.tell("note", dir.path, `exists with ${difference}`);

@@ -119,6 +119,13 @@ export class Building {
     this.env.monitor.forgo(item === null ? 0 : bytesOf(item));
   }
 
+  /** Nobody knows that it went on purpose. Of a tree only the top is named. */
+  tellGone({ parent, path }: Place): void {
+    if (parent === DELETED) return;
+    const advice = "restore it by its path if you want it back";
+    this.tell("note", path, `was deleted or renamed since an earlier restore: ${advice}`);
+  }
+
   tell(kind: Outcome, path: string, message: string): void {
     this.orders.tell({ kind, path: join(this.orders.to, path), message });
   }

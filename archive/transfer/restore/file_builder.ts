@@ -17,7 +17,13 @@ import { retryNames } from "../../stored/copies/retries.ts";
 import { type Building, DELETED, type Found, linkOf, type Place } from "./building.ts";
 import { compareExisting, damageOf, isCopiedImport, type Likeness } from "./existing.ts";
 import { contentsOf } from "./journal.ts";
-import { isEarlierCopyOf, removeUntouched, succeeds, untouchedBy } from "./newer.ts";
+import {
+  isEarlierCopyOf,
+  isSafeToReplace,
+  removeUntouched,
+  succeeds,
+  untouchedBy,
+} from "./newer.ts";
 import { parentOf } from "../history/paths.ts";
 import { lostPathOf } from "../plan/planner.ts";
 import { UNFINISHED } from "../../stored/index/inodes.ts";
@@ -93,6 +99,7 @@ export class FileBuilder {
       } else if (this.#wasBrought(file, place)) {
         building.forgo(item);
         building.counts.changedSince++;
+        building.tellGone(place);
       } else if (item.pieces === null) {
         building.forgo(item);
         building.tell("no-copy", place.path, "not restored: it has no copy");
@@ -199,11 +206,13 @@ export class FileBuilder {
 
   /** A recovery brings contents that the volume never had, although their name is taken. */
   async #bringOther(file: PlacedFile, place: Place, info: InodeInfo): Promise<boolean> {
-    const { env: { volume }, orders: { inventory: { history }, journal } } = this.building;
+    const { env: { volume }, orders: { inventory, journal } } = this.building;
     if (journal === null || journal.goesBack || file.item.pieces === null) return false;
     if (isEarlierCopyOf(info, file.item)) return false;
     const entry = untouchedBy(this.#entriesOf(file, place), info);
-    if (entry && file.places.length === 1 && succeeds(history, file, entry, info)) {
+    const isStale = entry && file.places.length === 1 &&
+      succeeds(inventory.history, file, entry, info);
+    if (isStale && await isSafeToReplace(inventory, info, file.item)) {
       const link = linkOf(place), parked = { ...link, name: `.scoutfs-replaced-${info.ino}` };
       const ino = await this.#makeAt(
         file,

@@ -6,11 +6,14 @@
  * Invariants:
  * - An entry is written after its inode, on the same node. So no crash leaves an entry without its file.
  * - Entries from before a repair that may have dropped files do not count.
+ * - Whoever empties the volume means to begin again, so the next restore discards all entries.
  * - Without an entry a path counts as missing, so a lost journal loses no file.
  */
 
 import { createHash } from "node:crypto";
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { ROOT_INO } from "../../../format/constants.ts";
+import type { Volume } from "../../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import type { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
@@ -18,6 +21,8 @@ import { ensureRecordFile, type Home, PRIVATE_DIRECTORY } from "../../stored/sta
 import { changeOne, describeOne, ensure } from "../../stored/state/inodes.ts";
 import type { Item } from "../history/inventory.ts";
 import { contentsKeyOf } from "../history/late_history.ts";
+import type { RestoreRequest } from "../history/results.ts";
+import { LOST } from "../plan/planner.ts";
 
 const FOLDER = "restored", PREFIX = `${LOCAL_PREFIX}restored.`;
 const ENTRIES_PER_BATCH = 512, ENTRIES_PER_FILE = 4096, BATCHES_PER_FILE = 256;
@@ -48,6 +53,14 @@ export const contentsOf = (item: Item): string => digestOf(contentsKeyOf(item));
 export const stateOf = ({ size, version, mtime, ctime, mode, uid, gid }: InodeRecord): string =>
   digestOf(size, size > 0 && version, mtime, ctime, mode, uid, gid);
 
+/** Whether the root has no more than `rm -r *` and a careful administrator leave. */
+async function isEmptied(volume: Volume): Promise<boolean> {
+  for await (const entries of volume.list(ROOT_INO)) {
+    if (entries.some(({ name }) => !name.startsWith(".") && name !== LOST)) return false;
+  }
+  return true;
+}
+
 export class Journal {
   #isEmpty = true;
   readonly #pending: Batch["entries"] = [];
@@ -61,17 +74,22 @@ export class Journal {
   ) {}
 
   /** A restore to a time goes only by the earlier restores to that time. */
-  static async load(env: ArchiveEnv, home: Home | null, tables: Tables, at: number | null) {
+  static async load(env: ArchiveEnv, home: Home | null, tables: Tables, request: RestoreRequest) {
+    const { at = null, dryRun } = request;
     const { volume } = env, repairAt = (await volume.damage())?.lossyRepairAt ?? 0;
     const journal = new Journal(env, home, tables, { at, repairAt });
     tables.define(`
       CREATE TABLE journal (key TEXT, ino INT, archivedIno INT, contents TEXT, state TEXT,
         PRIMARY KEY (key, ino, contents)) WITHOUT ROWID`);
     const folder = home && await volume.lookup({ parent: home.ino, name: FOLDER });
+    const isVoid = folder !== null && await isEmptied(volume);
     for await (const files of folder === null ? [] : volume.list(folder)) {
       for (const { ino } of files) {
         for (const [name, text] of (await describeOne(volume, ino)).xattrs) {
-          if (name.startsWith(PREFIX)) journal.#insert(JSON.parse(text));
+          if (!name.startsWith(PREFIX)) continue;
+          if (!isVoid) journal.#insert(JSON.parse(text));
+          // The file stays, since another share may be adding to it.
+          else if (!dryRun) await changeOne(volume, { ino, remove: [name] });
         }
         await env.clock.sleep(0);
       }

@@ -3,7 +3,7 @@
  * users have done since.
  *
  * Invariant: only a file that a restore has made or found equal, and that nobody has changed since or has
- * open for writing, gives way to newer contents. The archive still has its own.
+ * open for writing, gives way to newer contents. The targets list good packs of both.
  */
 
 import { EBUSY } from "../../../format/errno.ts";
@@ -12,9 +12,10 @@ import type { InodeInfo, Link, Volume } from "../../../fs/live/volume.ts";
 import { inodeRecord, storedTime, timeOf } from "../../stored/catalog/record.ts";
 import { describeOne, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
 import { dataKeyOf } from "../../stored/pack/editions.ts";
-import { stampedPieces } from "../../stored/state/stamp.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { isChanging, stampedPieces, stampForStaging } from "../../stored/state/stamp.ts";
 import type { History } from "../history/history.ts";
-import type { Item } from "../history/inventory.ts";
+import type { Inventory, Item } from "../history/inventory.ts";
 import { type JournalEntry, stateOf } from "./journal.ts";
 
 /** The entry by which the inode is still as a restore has left it. */
@@ -42,6 +43,19 @@ export function succeeds(
   const last = history.points.eras.get(era)?.last;
   return millisecondsOf(timeOf(record.crtime)) > millisecondsOf(info.crtime) &&
     last !== undefined && history.recordAt(last, archivedIno) === null;
+}
+
+/** Whether the item can be read, and the archive could give back what is online of the file. */
+export async function isSafeToReplace(inventory: Inventory, info: InodeInfo, { pieces }: Item) {
+  const { packs } = inventory;
+  const isKept = ({ pack }: Piece) => packs.get(pack).locations.length > 0 && !packs.isBad(pack);
+  if (isChanging(pieces!) || !pieces!.every(isKept)) return false;
+  if (info.onlineBlocks === 0) return true;
+  const stamp = stampForStaging(info);
+  for (const piece of stamp?.pieces ?? []) {
+    if (!isKept(await inventory.inLatestEdition(piece))) return false;
+  }
+  return stamp !== null;
 }
 
 /**

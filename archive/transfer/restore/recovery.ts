@@ -46,8 +46,10 @@ export class Recovery {
   /** Call it before any pack gets its record. Null if no recovery is under way. */
   async openJournal({ tables }: Inventory): Promise<Journal | null> {
     if (!this.isUnderWay) return null;
-    const { env, request: { at = null, dryRun } } = this, home = await Home.find(env.volume);
-    if (!dryRun) { for (const era of this.#eras.forked) await home!.set(`forked.${era}`, true); }
-    return await Journal.load(env, home, tables, at);
+    const { env, request } = this, home = await Home.find(env.volume);
+    if (!request.dryRun) {
+      for (const era of this.#eras.forked) await home!.set(`forked.${era}`, true);
+    }
+    return await Journal.load(env, home, tables, request);
   }
 }

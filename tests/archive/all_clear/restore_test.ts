@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
+import { S_IFLNK } from "../../../format/linux.ts";
+import { textOfBytes } from "../../../format/text.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { isRestoreDue } from "../../../archive/stored/state/unread.ts";
@@ -257,6 +259,24 @@ allClear("everything is restored", test, {
         await assertRestores(s, [], { ...FILES, after: "after" });
       }
     },
+    async "the administrator empties the volume, and begins again"() {
+      const s = await archived();
+      s.lose();
+      await s.restore({ all: true, at: s.now });
+      s.remove("lab/data", "lab/log", "lab", "plan");
+      s.put(".hidden", "left");
+      await assertRestores(s, [], { ...FILES, ".hidden": "left" });
+    },
+    async "the administrator removes a part, and expects it back"() {
+      for (const gone of [["plan"], ["lab/data", "lab/log", "lab"]]) {
+        const s = await archived(), named: unknown[] = [];
+        s.lose();
+        await s.restore();
+        s.remove(...gone);
+        await restore(s.env(), { all: true }, ({ path }) => named.push(path));
+        assert.deepEqual(named, gone.slice(-1));
+      }
+    },
     async "the administrator has chosen an earlier time"() {
       const at = (await archived()).now;
       const s = await withLateTarget((s) => s.put("plan", "ransom"), { all: true, at });
@@ -271,6 +291,46 @@ allClear("everything is restored", test, {
       await s.run();
       const texts = { plan: "mine", "aside/plan": "PLAN", "aside/new": "new" };
       await assertRestores(s, ["differs lab/sub/new", "differs plan"], texts);
+    },
+    async "a late target has lost the pack of the newer contents"() {
+      const s = await withLateTarget((s) => s.put("plan", "PLAN"));
+      s.places.b.objects.delete(s.places.b.packs()[1]);
+      assert.ok((await s.restore()).includes("differs plan"));
+      await s.stage();
+      assert.equal(textOfBytes(s.disk.read(s.edit("plan").ino)), "plan");
+    },
+    async "a forgotten target has lost the pack of the newer contents"() {
+      const s = await archived(), { a, b } = s.places, { policy } = s;
+      a.fault = "away";
+      s.put("plan", "PLAN");
+      await s.run();
+      a.fault = null;
+      b.objects.delete(b.packs()[1]);
+      delete s.places.b;
+      s.policy = new Scene(["a"]).policy;
+      s.lose();
+      await s.restore();
+      await adopt(s.env());
+      await s.run();
+      [s.places.b, s.policy] = [b, policy];
+      await adopt(s.env());
+      assert.ok((await s.restore()).includes("differs plan"));
+    },
+    async "a stale file is the last copy of its contents"() {
+      const s = await withLateTarget((s) => s.put("plan", "PLAN"));
+      await s.stage();
+      for (const place of Object.values(s.places)) place.objects.delete(place.packs()[0]);
+      assert.deepEqual(await s.restore(), ["differs plan"]);
+      assert.deepEqual(await textsOf(s), { ...FILES, "aside/plan": "PLAN" });
+    },
+    async "after two losses, a late target has an emptied file and a link"() {
+      const s = await withLateTarget((s) => {
+        s.remove("plan", "lab/log");
+        s.put("plan", "");
+        s.disk.create(s.disk.at("lab/log"), { mode: S_IFLNK | 0o777, target: "data" });
+      });
+      s.lose();
+      assert.deepEqual(await s.restore(), ["differs lab/log", "differs plan"]);
     },
     async "the second volume is lost before the late target was read"() {
       const s = await withLateTarget((s) => s.put("plan", "PLAN"));
