@@ -10,7 +10,7 @@ import { ROOT_INO } from "../../../format/constants.ts";
 import { EAGAIN, ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
-import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
+import type { InodeChange, InodeInfo, NewXattr } from "../../../fs/live/volume.ts";
 import type { Archive } from "./home.ts";
 import { changeAll, isUnlinked } from "./inodes.ts";
 import { FOREVER, HELD, PINS, REPINNED, START } from "./queues.ts";
@@ -48,6 +48,12 @@ export function pinning(info: InodeInfo, id: string, until: number): InodeChange
     remove: PINS.entriesOf(info).filter((other) => other !== name),
   };
 }
+
+/** The attributes of a new inode that takes the place of `old`, and so has that one's pin. */
+export const withPinOf = (old: InodeInfo, xattrs: readonly NewXattr[]): NewXattr[] => [
+  ...xattrs.filter(([name]) => !PINS.isEntry(name)),
+  ...PINS.entriesOf(old).map((name) => [name, ""] as const),
+];
 
 export const unpinning = (info: InodeInfo): InodeChange => (
   { ino: info.ino, remove: [...PINS.entriesOf(info), PIN_ID] }

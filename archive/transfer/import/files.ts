@@ -27,6 +27,7 @@ import {
   originOf,
   overwrittenTag,
 } from "../../stored/state/origin.ts";
+import { withPinOf } from "../../stored/state/pins.ts";
 import { trustedStamp } from "../../stored/state/stamp.ts";
 import {
   type Baseline,
@@ -62,8 +63,9 @@ interface First {
   readonly origin: Origin | null;
 }
 
-function inodeOf({ link, record, origin, baseline, data }: WantedFile): WholeInode {
-  const inode = newFile(link, { record, pieces: [] }, true);
+function inodeOf({ link, record, origin, baseline, data, predecessor }: WantedFile): WholeInode {
+  const plain = newFile(link, { record, pieces: [] }, true);
+  const inode = predecessor ? { ...plain, xattrs: withPinOf(predecessor, plain.xattrs) } : plain;
   if (origin === null) {
     const made = [madeTag(baseline.import), "0"] as const;
     return { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline), made] };
@@ -319,11 +321,11 @@ export class Files {
     const { making } = this;
     // A stream may break off.
     if (!isFurther && file.data && file.origin && making.workshop) {
-      return { ...file, replaces: found };
+      return { ...file, predecessor: found, replaces: found };
     }
     if (!await making.removeIfStill(file.link, found)) return null;
     making.counts.replaced++;
-    return file;
+    return { ...file, predecessor: found };
   }
 
   /** Whether a file waits for what the source had earlier, or with other checksums than are given now. */

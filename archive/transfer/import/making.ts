@@ -55,6 +55,8 @@ export interface WantedFile
   readonly baseline: Baseline;
   /** Of a regular file that is not empty. */
   readonly origin: Origin | null;
+  /** The inode with its earlier contents, whose pin it gets. */
+  readonly predecessor?: InodeInfo;
   /** Of a file with `data`: what has its name until that is written. */
   readonly replaces?: InodeInfo;
 }

@@ -92,9 +92,9 @@ export class SourceCanGo {
     // What an import found already there may still wait for another source, which can fail.
     const waiting = all.filter(({ uncopied }) => uncopied.files > 0);
     return all.map(({ record: { nr, scope, to } }, i) => {
-      const isShared = needed.some(({ record }) =>
-        record.nr !== nr && overlap(scope, record.scope)
-      );
+      // Streams into different places have only standard input in common.
+      const isShared = scope !== "-" &&
+        needed.some(({ record }) => record.nr !== nr && overlap(scope, record.scope));
       const waits = waiting.some(({ record }) => overlap(to, record.to));
       const isHeld = own[i] instanceof SourceCanGo || own[i] === "empty"
         ? isShared || waits

@@ -12,6 +12,7 @@ import type { Piece } from "../../stored/pack/manifest.ts";
 import { markingDamaged } from "../../stored/state/damage.ts";
 import { changeAll, describeOne } from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
+import { withPinOf } from "../../stored/state/pins.ts";
 import { isChanging, stamping } from "../../stored/state/stamp.ts";
 import { retryNames } from "../../stored/copies/retries.ts";
 import { type Building, DELETED, type Found, linkOf, type Place } from "./building.ts";
@@ -144,17 +145,22 @@ export class FileBuilder {
 
   async #makeInSteps(
     { item, places }: PlacedFile,
-    makeRoom?: () => Promise<void>,
+    replaced?: InodeInfo,
   ): Promise<number | FsError> {
     await this.building.pause();
     await this.#requirePacks(item.pieces!);
     const inode = newFile(linkOf(places[0]), item, false, this.building.orders.isNewVolume);
     const onRefusal = (why: string) => this.building.tell("failed", places[0].path, why);
     return await this.building.orders.workshop!.makeInSteps(
-      inode,
+      replaced ? { ...inode, xattrs: withPinOf(replaced, inode.xattrs) } : inode,
       onRefusal,
-      makeRoom && { makeRoom },
+      replaced && { makeRoom: () => this.#remove(replaced, places[0]) },
     ).catch(survivable);
+  }
+
+  #remove(info: InodeInfo, place: Place): Promise<void> {
+    const link = linkOf(place), parked = { ...link, name: `.scoutfs-replaced-${info.ino}` };
+    return removeUntouched(this.building.env.volume, info, link, parked);
   }
 
   async #link(ino: number, file: PlacedFile, places: readonly Place[]): Promise<void> {
@@ -206,19 +212,14 @@ export class FileBuilder {
 
   /** A recovery brings contents that the volume never had, although their name is taken. */
   async #bringOther(file: PlacedFile, place: Place, info: InodeInfo): Promise<boolean> {
-    const { env: { volume }, orders: { inventory, journal } } = this.building;
+    const { inventory, journal } = this.building.orders;
     if (journal === null || journal.goesBack || file.item.pieces === null) return false;
     if (isEarlierCopyOf(info, file.item)) return false;
     const entry = untouchedBy(this.#entriesOf(file, place), info);
     const isStale = entry && file.places.length === 1 &&
       succeeds(inventory.history, file, entry, info);
     if (isStale && await isSafeToReplace(inventory, info, file.item)) {
-      const link = linkOf(place), parked = { ...link, name: `.scoutfs-replaced-${info.ino}` };
-      const ino = await this.#makeAt(
-        file,
-        place,
-        () => removeUntouched(volume, info, link, parked),
-      );
+      const ino = await this.#makeAt(file, place, info);
       if (!(ino instanceof FsError)) {
         this.#countRestored(file, place, ino);
         this.building.tell("note", place.path, "gets newer contents than an earlier restore found");
@@ -246,10 +247,10 @@ export class FileBuilder {
     }
   }
 
-  async #makeAt(file: PlacedFile, place: Place, makeRoom?: () => Promise<void>) {
+  async #makeAt(file: PlacedFile, place: Place, replaced?: InodeInfo) {
     const { workshop } = this.building.orders;
     if (workshop === null) return IMAGINED;
-    const ino = await this.#makeInSteps({ ...file, places: [place] }, makeRoom);
+    const ino = await this.#makeInSteps({ ...file, places: [place] }, replaced);
     if (!(ino instanceof FsError)) await workshop.finishFile(ino, file.item.record);
     return ino;
   }

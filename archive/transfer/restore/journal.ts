@@ -7,6 +7,7 @@
  * - An entry is written after its inode, on the same node. So no crash leaves an entry without its file.
  * - Entries from before a repair that may have dropped files do not count.
  * - Whoever empties the volume means to begin again, so the next restore discards all entries.
+ *   Before that, it takes back that the volume is whole, and that any share has ended.
  * - Without an entry a path counts as missing, so a lost journal loses no file.
  */
 
@@ -23,6 +24,7 @@ import type { Item } from "../history/inventory.ts";
 import { contentsKeyOf } from "../history/late_history.ts";
 import type { RestoreRequest } from "../history/results.ts";
 import { LOST } from "../plan/planner.ts";
+import { forgetShares } from "./shares.ts";
 
 const FOLDER = "restored", PREFIX = `${LOCAL_PREFIX}restored.`;
 const ENTRIES_PER_BATCH = 512, ENTRIES_PER_FILE = 4096, BATCHES_PER_FILE = 256;
@@ -83,13 +85,22 @@ export class Journal {
         PRIMARY KEY (key, ino, contents)) WITHOUT ROWID`);
     const folder = home && await volume.lookup({ parent: home.ino, name: FOLDER });
     const isVoid = folder !== null && await isEmptied(volume);
+    let hasBegunAgain = false;
+    const discard = async (ino: number, name: string) => {
+      if (!hasBegunAgain) {
+        await home!.set("partial", true);
+        await forgetShares({ volume, home: home! });
+        hasBegunAgain = true;
+      }
+      // The file stays, since another share may be adding to it.
+      await changeOne(volume, { ino, remove: [name] });
+    };
     for await (const files of folder === null ? [] : volume.list(folder)) {
       for (const { ino } of files) {
         for (const [name, text] of (await describeOne(volume, ino)).xattrs) {
           if (!name.startsWith(PREFIX)) continue;
           if (!isVoid) journal.#insert(JSON.parse(text));
-          // The file stays, since another share may be adding to it.
-          else if (!dryRun) await changeOne(volume, { ino, remove: [name] });
+          else if (!dryRun) await discard(ino, name);
         }
         await env.clock.sleep(0);
       }

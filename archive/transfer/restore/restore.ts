@@ -120,9 +120,9 @@ export async function restore(
   // A share also makes the names that its files have in other shares, so it has no count to meet.
   const planned = share ? 0 : amount.files;
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
+  const journal = await recovery?.openJournal(inventory) ?? null;
   const isNewVolume = isAll &&
     await archive?.home.get("partial") === true;
-  const journal = await recovery?.openJournal(inventory) ?? null;
   const pardon = archive && new Pardon(archive, inventory.packs, plan.packs);
   const workshop = archive && await prepare(archive, inventory, plan, pardon!, isAll);
   const builder = new Builder(env, {

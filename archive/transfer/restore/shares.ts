@@ -51,8 +51,8 @@ export async function endShare(
   };
 }
 
-/** Once the restore is whole: a later one with the same plan must not take its shares for done. */
-export async function forgetShares({ volume, home }: Archive): Promise<void> {
+/** A later restore with the same plan must not take its shares for done. */
+export async function forgetShares({ volume, home }: Pick<Archive, "volume" | "home">) {
   const names = [...(await describeOne(volume, home.stateIno)).xattrs.keys()];
   const remove = names.filter((name) => name.startsWith(`${PREFIX}share.`));
   if (remove.length > 0) await changeOne(volume, { ino: home.stateIno, remove });

@@ -6,6 +6,9 @@ import { S_IFLNK } from "../../../format/linux.ts";
 import { textOfBytes } from "../../../format/text.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { initArchive } from "../../../archive/stored/state/ownership.ts";
+import { changeOne, describeOne } from "../../../archive/stored/state/inodes.ts";
+import { pinning, pinsOn } from "../../../archive/stored/state/pins.ts";
+import { FOREVER } from "../../../archive/stored/state/queues.ts";
 import { isRestoreDue } from "../../../archive/stored/state/unread.ts";
 import type { RestoreRequest } from "../../../archive/transfer/history/results.ts";
 import { Plan } from "../../../archive/transfer/plan/plan.ts";
@@ -231,6 +234,26 @@ allClear("everything is restored", test, {
         env,
       );
     },
+    async "the administrator pins a stale file"() {
+      const s = await withLateTarget((s) => s.put("plan", "PLAN")), { volume } = s.env();
+      const plan = () => describeOne(volume, s.disk.tree().get("plan")!.ino);
+      await changeOne(volume, pinning(await plan(), "pin", FOREVER));
+      await assertRestores(s, [], { ...FILES, plan: "PLAN" });
+      assert.deepEqual(pinsOn(await plan()).map(({ until }) => until), [FOREVER]);
+    },
+    async "between two shares, the old volume rewrites a file at its size"() {
+      const s = await archived(), old = s.disk;
+      s.lose();
+      const { disk } = s;
+      await s.restore({ all: true, share: { nr: 1, of: 2 } });
+      s.disk = old;
+      s.put("lab/data", "DATA");
+      await s.run();
+      s.disk = disk;
+      await s.restore({ all: true, share: { nr: 2, of: 2 } });
+      assert.ok(!await isWhole(s));
+      await assertRestores(s, [], { ...FILES, "lab/data": "DATA" });
+    },
     async "the old volume archives another file"() {
       const s = await archived(), old = s.disk;
       s.lose();
@@ -266,6 +289,26 @@ allClear("everything is restored", test, {
       s.remove("lab/data", "lab/log", "lab", "plan");
       s.put(".hidden", "left");
       await assertRestores(s, [], { ...FILES, ".hidden": "left" });
+    },
+    async "the volume is emptied after one share"() {
+      const s = await archived();
+      s.lose();
+      await s.restore({ all: true, share: { nr: 1, of: 2 } });
+      s.remove("lab/data", "lab");
+      await s.restore({ all: true, share: { nr: 2, of: 2 } });
+      assert.ok(!await isWhole(s));
+      await s.restore({ all: true, share: { nr: 1, of: 2 } });
+      assert.deepEqual([await isWhole(s), await textsOf(s)], [true, FILES]);
+    },
+    async "the volume is emptied after a whole restore, and the next one ends halfway"() {
+      const s = await archived();
+      s.lose();
+      await s.restore();
+      s.remove("lab/data", "lab/log", "lab", "plan");
+      await s.restore({ all: true, share: { nr: 1, of: 2 } });
+      await adopt(s.env());
+      await s.run();
+      await assertRestores(s, [], FILES);
     },
     async "the administrator removes a part, and expects it back"() {
       for (const gone of [["plan"], ["lab/data", "lab/log", "lab"]]) {

@@ -4,6 +4,9 @@ import assert from "node:assert/strict";
 import type { SourceListing } from "../../../archive/base/import_source.ts";
 import { listLocal } from "../../../archive/stored/sources/open.ts";
 import { type ImportRecord, Imports } from "../../../archive/stored/state/imports.ts";
+import { changeOne, describeOne } from "../../../archive/stored/state/inodes.ts";
+import { pinning, pinsOn } from "../../../archive/stored/state/pins.ts";
+import { FOREVER } from "../../../archive/stored/state/queues.ts";
 import { importEvidence, importStatuses } from "../../../archive/transfer/import/status.ts";
 import { FaultyS3 } from "../../helpers/faulty_s3.ts";
 import { KILLED, rule } from "../model/site.ts";
@@ -174,6 +177,15 @@ allClear<Case>("the source can go", test, {
       assert.match(`${await rig.import(listing)}`, /it has changed during the import/);
       await endsWith(rig, source === "x.tar" ? "uncopied" : "problems");
     }),
+    ...each(["src", "x.tgz"], "a pinned file gets new contents", async (rig, source) => {
+      await rig.import(source);
+      await rig.once();
+      const { volume } = rig.env(), file = () => describeOne(volume, rig.ino("in/c"));
+      await changeOne(volume, pinning(await file(), "pin", FOREVER));
+      repack(rig, "echo new >src/c");
+      assert.deepEqual([await rig.import(source), (await file()).size], [[], 4]);
+      assert.deepEqual(pinsOn(await file()).map(({ until }) => until), [FOREVER]);
+    }),
     async "a directory gets a file behind the import"(rig) {
       await rig.import();
       rig.sh("echo new >src/d");
@@ -218,6 +230,12 @@ allClear<Case>("the source can go", test, {
       await endsWith(rig, "can go");
       await rig.import("src/x.tar", { to: "other" });
       await says(rig, "other_import", "uncopied");
+    },
+    async "a stream into another place was cut off"(rig) {
+      rig.sh("head -c 1024 x.tar >cut.tar");
+      await rig.import(await rig.pipe("x.tar"));
+      await rig.import(await rig.pipe("cut.tar", "other"), { to: "other" });
+      await endsWith(rig, "can go", "problems");
     },
     async "two zip files were written into one"(rig) {
       rig.sh("zip -q y.zip x.tar; cat y.zip x.zip >both.zip");
