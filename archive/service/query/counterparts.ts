@@ -11,6 +11,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { DamageError, survivable } from "../../base/errors.ts";
+import { readLabelling } from "../../stored/catalog/documents.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { PackReader } from "../../stored/copies/pack_reader.ts";
@@ -50,6 +51,7 @@ export interface NoCounterpart {
 /** Asks about each pack once, so make one for each batch. */
 class Inquiry {
   readonly #absences = new Map<string, string | null>();
+  readonly #labelled = new Map<string, boolean>();
   #recorded: Promise<Map<string, number>> | undefined;
 
   constructor(private readonly copies: Copies, private readonly viewer: Viewer) {}
@@ -107,10 +109,19 @@ class Inquiry {
     // Its own host would only look at records too.
     if (this.copies.archive.targets.get(name) instanceof ElsewhereTarget) return null;
     const failure = await new PackReader(this.copies).requireCopy(record, name).catch(survivable);
-    if (failure === undefined) return null;
+    if (failure === undefined && await this.#showsLabel(name)) return null;
     return failure instanceof DamageError
       ? `its copy on ${name} is bad or missing`
       : `target ${name} cannot confirm its copy now`;
+  }
+
+  /** A pack's size can be known without its key, as in cold storage. The label needs the key. */
+  async #showsLabel(name: string): Promise<boolean> {
+    if (!this.#labelled.has(name)) {
+      const found = await readLabelling(this.copies.archive.targets.get(name)!).catch(survivable);
+      this.#labelled.set(name, !(found instanceof FsError) && found.label !== null);
+    }
+    return this.#labelled.get(name)!;
   }
 
   async #withRanges(ino: number, pieces: readonly Piece[]): Promise<readonly MappedPiece[]> {

@@ -182,6 +182,10 @@ allClear<Case>("compare: equal", cardTest, {
   },
   host: {
     "a target is not mounted": refusedAfter((_, rig) => rig.places.b.fault = "unmounted", /unsafe/),
+    "a target gives the sizes of its packs, but not its label": refusedAfter(
+      (_, { places: { b } }) => b.objects.delete("labels/0000000001"),
+      /target b cannot confirm its copy/,
+    ),
     "the answer breaks off": (card) =>
       assert.rejects(
         card.compare({ counterparts: (names) => card.ask(names.slice(1)) }),
