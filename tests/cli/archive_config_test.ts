@@ -11,7 +11,7 @@ adminTest(
   printf '%s\n' '[[rule]]' 'size = [">= 1M"]' 'project = 9007199254740993' 'copies = []' '[[rule]]' >>$TOML
   archive run --once; archive run --once; rm $TOML
   recover() { scoutfs archive recover-config "$@"; }
-  refused 'begun with .encrypt' recover --directory nas
+  refused 'add .--encrypt FILE' recover --directory nas
   refused 'no configuration is stored' recover --directory spool
   recover --directory nas --encrypt key >$TOML
   has "$(<$TOML)" '^# Configuration 2 of 2.*keep = "10y".*rule.*">= 1M".*9007199254740993'
