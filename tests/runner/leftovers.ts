@@ -3,18 +3,28 @@
  * also those inherit that went into the background; nobody else's process or mount is touched.
  */
 
+import { setTimeout } from "node:timers/promises";
 import { readFile } from "../../fs/sys/host_record.ts";
 import { processesWith, processOf, run, signal } from "../helpers/volume.ts";
 
 /** Kills the processes that have `mark`; returns a line for each that says where it was. */
 export async function endLeftovers(mark: Record<string, string>): Promise<string[]> {
-  const pids = processesWith(mark);
-  const lines = pids.map(describe);
+  const lines = new Map<number, string>();
+  for (;;) {
+    const pids = processesWith(mark).filter((pid) => !lines.has(pid));
+    if (pids.length === 0) return [...lines.values()];
+    for (const pid of pids) lines.set(pid, describe(pid));
+    await kill(pids);
+    // One may have started another meanwhile, which shows no environment during its exec(2).
+    await setTimeout(200);
+  }
+}
+
+async function kill(pids: readonly number[]): Promise<void> {
   const inherited = new Set(fuseConnections(Deno.pid));
   const connections = new Set(pids.flatMap(fuseConnections)).difference(inherited);
   for (const pid of pids) signal(processOf(pid), "SIGKILL");
   if (connections.size > 0) await abort([...connections]);
-  return lines;
 }
 
 function describe(pid: number): string {
