@@ -5,6 +5,7 @@ import { EIO } from "../../../format/errno.ts";
 import { S_IFLNK } from "../../../format/linux.ts";
 import { textOfBytes } from "../../../format/text.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
+import { TargetError } from "../../../archive/base/errors.ts";
 import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { changeOne, describeOne } from "../../../archive/stored/state/inodes.ts";
 import { pinning, pinsOn } from "../../../archive/stored/state/pins.ts";
@@ -118,6 +119,16 @@ allClear("already there", test, {
     },
   },
   meanwhile: {
+    async "the only pack of an offline file was found rotten"() {
+      const s = await archived(["a"]), { a } = s.places;
+      await s.release();
+      assert.ok(await isThere(s, "plan"));
+      const [key] = a.packs();
+      a.objects.set(key, new Uint8Array(a.objects.get(key)!.length));
+      await s.stage();
+      await s.run();
+      assert.ok(!await isThere(s, "plan"));
+    },
     async "the file grows while it is read"() {
       const s = await archived();
       assert.ok(!await isThere(s, "plan", envWith(s, "open", () => s.put("plan", "plan B"))));
@@ -399,6 +410,22 @@ allClear("everything is restored", test, {
       s.places.b.fault = "away";
       const { unreadTargets } = await restore(s.env(), { all: true }, () => {});
       assert.deepEqual([unreadTargets, await isWhole(s)], [["b"], false]);
+    },
+    async "a part of the catalog does not answer"() {
+      const s = await archived(["a"]);
+      s.disk.create(s.disk.at("link"), { mode: S_IFLNK | 0o777, target: "plan" });
+      const before = new Set(s.places.a.objects.keys());
+      await s.run();
+      const added = [...s.places.a.objects.keys()].filter((key) => !before.has(key));
+      const step = (what: string) => {
+        if (!added.some((key) => what.startsWith(`a: read ${key}`))) return;
+        throw new TargetError("a", "unavailable", "no answer");
+      };
+      s.lose();
+      await s.restore({ all: true }, s.env({ step }));
+      assert.deepEqual([s.disk.tree().has("link"), await isWhole(s)], [false, false]);
+      await s.restore();
+      assert.deepEqual([s.disk.tree().has("link"), await isWhole(s)], [true, true]);
     },
     async "the last pack is cold"() {
       const s = await archived(["a"]);
