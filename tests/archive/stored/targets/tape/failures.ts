@@ -1,4 +1,4 @@
-/** What can fail at a call to a drive or the changer, as docs/archive/failures.md lists it. */
+/** What can fail at a call to a drive or the changer. */
 
 import type { Element } from "../../../../../archive/stored/targets/tape/hardware.ts";
 import {
