@@ -1,6 +1,6 @@
 /**
  * Counts the requests and the egress of the archive's commands on a real mount, against the small
- * server of the tests. Prints the table of docs/archive/s3.md. Run it as root:
+ * server of the tests. The estimates of docs/archive/s3.md come from it. Run it as root:
  *
  *     deno test -A tests/bench/s3_costs.ts
  */
