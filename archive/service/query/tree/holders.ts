@@ -10,7 +10,7 @@ import { isUnlinked } from "../../../stored/state/inodes.ts";
 import { originOf } from "../../../stored/state/origin.ts";
 import { HELD, RELEASABLE } from "../../../stored/state/queues.ts";
 
-/** The index stores their numbers. docs/archive/space.md explains each. */
+/** The index stores their numbers. docs/archive/space.md says what frees each. */
 export const HOLDERS = [
   "no_copies",
   "uncopied",
