@@ -9,9 +9,14 @@ export class Bytes {
 
   constructor(private readonly chunks: AsyncIterator<Uint8Array>, public position = 0) {}
 
+  /** How many can be taken without waiting. */
+  get atHand(): number {
+    return this.#chunk.length - this.#used;
+  }
+
   /** Exactly so many, in one piece. */
   take(length: number): Uint8Array | Promise<Uint8Array> {
-    if (length <= this.#chunk.length - this.#used) return this.upTo(length);
+    if (length <= this.atHand) return this.upTo(length);
     const all = new Uint8Array(length);
     return this.pass(length, (part, at) => all.set(part, at)).then(() => all);
   }

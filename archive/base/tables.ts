@@ -5,7 +5,8 @@ import type { Spool } from "./env.ts";
 
 /** Names need not be UTF-8, which SQLite's text must be. Slashes and prefixes stay what they are. */
 export const escaped = (name: string): string => JSON.stringify(name).slice(1, -1);
-export const unescaped = (text: string): string => JSON.parse(`"${text}"`);
+export const unescaped = (text: string): string =>
+  text.includes("\\") ? JSON.parse(`"${text}"`) : text;
 
 export class Tables extends Database implements Disposable {
   constructor(spool: Spool) {

@@ -13,9 +13,9 @@ import { bytesOfText, printable } from "../../format/text.ts";
 import { errnoError, FsError } from "../io/errors.ts";
 import { call, inBatches, isReadOnly, writer } from "./batch_calls.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
-import type { Link, OwnFields, Volume, WholeInode } from "./volume.ts";
+import type { DirectoryFields, Link, OwnFields, Volume, WholeInode } from "./volume.ts";
 
-export type MakingCalls = Pick<Volume, "lookupAll" | "make" | "finishDirectory">;
+export type MakingCalls = Pick<Volume, "lookupAll" | "make" | "finishDirectories">;
 type Results = (number | null | FsError)[];
 
 /** Of a request, without its name, target and attributes. */
@@ -41,16 +41,32 @@ export async function batchMakingCalls(root: Descriptor): Promise<MakingCalls | 
       if (inodes.length > 0 && await isReadOnly(root)) return inodes.map(() => errnoError(EROFS));
       return inBatches(inodes, bytesOfInode, make, () => Promise.resolve([null]));
     },
-    async finishDirectory(ino, mark, fields) {
-      if (!hasExactTimes(fields)) return false;
-      if (await isReadOnly(root)) throw errnoError(EROFS);
-      const input = writer(INODE_BYTES + 3 * mark.length).u64(ino).text(mark);
-      putFields(input, fields);
-      const errno = (await call(root, IOC_FINISH_DIRECTORIES, 1, input, 4)).out.u32();
-      if (errno === 0) return true;
-      throw new FsError(errno, `cannot finish directory ${ino}: ${errnoText(errno)}`);
+    async finishDirectories(dirs, mark) {
+      if (dirs.length > 0 && await isReadOnly(root)) return dirs.map(() => errnoError(EROFS));
+      const bytesOf = ({ fields }: DirectoryFields) =>
+        hasExactTimes(fields) ? INODE_BYTES + 3 * mark.length : Infinity;
+      return inBatches(
+        dirs,
+        bytesOf,
+        (some) => finish(root, some, mark),
+        () => Promise.resolve([false]),
+      );
     },
   };
+}
+
+async function finish(
+  root: Descriptor,
+  dirs: DirectoryFields[],
+  mark: string,
+): Promise<(boolean | FsError)[]> {
+  const input = writer(dirs.length * (INODE_BYTES + 3 * mark.length));
+  for (const { ino, fields } of dirs) putFields(input.u64(ino).text(mark), fields);
+  const { out } = await call(root, IOC_FINISH_DIRECTORIES, dirs.length, input, 4 * dirs.length);
+  return dirs.map(({ ino }) => {
+    const errno = out.u32();
+    return errno === 0 || new FsError(errno, `cannot finish directory ${ino}: ${errnoText(errno)}`);
+  });
 }
 
 async function numbers(

@@ -22,6 +22,7 @@ import {
   EVERYWHERE,
   type InodeFields,
   type Link,
+  type OwnFields,
   type Position,
   type ScratchFile,
   type Volume,
@@ -81,7 +82,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
   readonly openForWriting: Volume["openForWriting"];
   readonly lookupAll: Volume["lookupAll"];
   readonly make: Volume["make"];
-  readonly finishDirectory: Volume["finishDirectory"];
+  readonly finishDirectories: Volume["finishDirectories"];
   /** False once the mount has refused to give the details of its waiters. */
   #tellsOfWaiters = true;
 
@@ -104,8 +105,20 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     this.openForWriting = calls.openForWriting;
     this.lookupAll = making?.lookupAll ?? ((links) => each(links, 1, (link) => this.lookup(link)));
     this.make = making?.make ?? ((inodes) => Promise.resolve(inodes.map(() => null)));
-    this.finishDirectory = making?.finishDirectory ?? (() => Promise.resolve(false));
+    this.finishDirectories = making?.finishDirectories ??
+      ((dirs) => Promise.resolve(dirs.map(() => false)));
   }
+
+  /** As `finishDirectories`, for one. It throws its failure. */
+  readonly finishDirectory = async (
+    ino: number,
+    mark: string,
+    fields: OwnFields,
+  ): Promise<boolean> => {
+    const [result] = await this.finishDirectories([{ ino, fields }], mark);
+    if (typeof result !== "boolean") throw result;
+    return result;
+  };
 
   /** By the ioctl where there is one: opening a directory by number walks its whole path. */
   override async lookup(link: Link): Promise<number | null> {

@@ -139,6 +139,11 @@ export type OwnFields = Pick<
   "mode" | "uid" | "gid" | "project" | "atime" | "mtime" | "ctime" | "crtime"
 >;
 
+export interface DirectoryFields {
+  readonly ino: number;
+  readonly fields: OwnFields;
+}
+
 /** An inode with all that it is to have. */
 export interface WholeInode extends NewInode, OwnFields {
   readonly link: Link;
@@ -263,10 +268,10 @@ export interface Volume {
    */
   make(inodes: readonly WholeInode[]): Promise<(number | null | FsError)[]>;
   /**
-   * If the directory has the hidden attribute `mark`, sets its fields and then removes the mark. False:
-   * nothing was done, since the mount cannot do that in one call.
+   * Sets the fields of each directory that has the hidden attribute `mark`, and then removes the mark.
+   * False: nothing was done, since the mount cannot do that in one call.
    */
-  finishDirectory(ino: number, mark: string, fields: OwnFields): Promise<boolean>;
+  finishDirectories(dirs: readonly DirectoryFields[], mark: string): Promise<(boolean | FsError)[]>;
 
   open(ino: number): Promise<VolumeFile>;
   scratchFile(dir: number): Promise<ScratchFile>;

@@ -320,7 +320,7 @@ export class PackChanges {
       left.push([after, before]);
     }
     // Between neighbours there are only headers, so the widest gaps are those that pieces can fill.
-    const widthOf = ([after, before]: Span) => before - after;
+    const widthOf = (gap: Span) => gap[1] - gap[0];
     pack.gaps = pack.pieces === pack.facts?.pieces ? undefined : left
       .filter((gap) => Number.isFinite(widthOf(gap)))
       .sort((a, b) => widthOf(b) - widthOf(a)).slice(0, MAX_GAPS);

@@ -7,6 +7,7 @@
 
 import { Buffer } from "node:buffer";
 import type { InodeRecord, StoredTime } from "../catalog/record.ts";
+import type { Piece } from "../pack/manifest.ts";
 import { PREFIX } from "../state/home.ts";
 import { packTag, stampedPieces, type StampPiece } from "../state/stamp.ts";
 
@@ -110,6 +111,14 @@ export function piecesIn(record: InodeRecord): StampPiece[] {
     sha256: stamp[5],
   };
   return [{ dataVersion: BigInt(record.version), dataSeq: +stamp[1], size, piece }];
+}
+
+/** The piece of a file that has data, and no other attributes than the usual stamp of its version. */
+export function onlyPieceOf(record: InodeRecord): Piece | null {
+  const { stamp, others } = splitOf(record);
+  return stamp !== null && others.length === 0 && record.size > 0
+    ? piecesIn(record)[0].piece
+    : null;
 }
 
 /** Ends the record that begins at `start` of the pool with `text`, and returns it. */

@@ -50,10 +50,16 @@ const PIECE_VALUE = new RegExp(
   `^([123]) (\\d+) (\\d+) (\\d+) ([0-9a-f]{16}) (${DATA})` +
     `(?: table ([1-9]\\d*) (${SUM})(?: within (\\d+) (\\d+) (${DATA}))?)?$`,
 );
+/** A piece without holes or table, as nearly all small files have it. */
+const PLAIN_VALUE = new RegExp(`^1 (\\d+) (\\d+) (\\d+) ([0-9a-f]{16}) (\\d+) (\\d+) (${SUM})$`);
 
 /** Whether an attribute is one of those that the archive sets. */
 export const isArchiveXattr = (name: string): boolean =>
   /^scoutfs\.hide\.(indx\.|totl\.|srch\.totl\.)?archive\./.test(name);
+
+/** Whether an attribute is a piece of a stamp, or the tag of a pack. */
+export const isStampXattr = (name: string): boolean =>
+  PIECE_NAME.test(name) || name.startsWith(PACK_TAG);
 
 /** Finds the files of a pack, and sums up what is alive in it. */
 export const packTag = (pack: string): string => `${PACK_TAG}${BigInt(`0x${pack}`)}.0`;
@@ -113,7 +119,14 @@ function pieceAt(
   offset: number,
   suffix: Suffix,
 ): StampPiece | null {
-  const match = PIECE_VALUE.exec(xattrs.get(pieceName(dataVersion, offset, suffix)) ?? "");
+  const value = xattrs.get(pieceName(dataVersion, offset, suffix)) ?? "";
+  const plain = suffix === "" ? PLAIN_VALUE.exec(value) : null;
+  if (plain !== null) {
+    const [, dataSeq, size, bytes, pack, at, length, sha256] = plain;
+    const piece = { pack, offset, bytes: +bytes, at: +at, length: +length, sha256 };
+    return { dataVersion, dataSeq: +dataSeq, size: +size, piece };
+  }
+  const match = PIECE_VALUE.exec(value);
   if (match === null) return null;
   const [, format, dataSeq, size, bytes, pack, data, chunkBytes, tableSum, ...within] = match;
   if ((format === "1") !== (tableSum === undefined)) return null;

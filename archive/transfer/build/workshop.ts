@@ -23,6 +23,7 @@ import {
 import { S_IFLNK, S_IFMT } from "../../../format/linux.ts";
 import { errnoOf, FsError } from "../../../fs/io/errors.ts";
 import {
+  type DirectoryFields,
   type InodeFields,
   type Link,
   type NewXattr,
@@ -65,6 +66,12 @@ export const needsSteps = (result: number | FsError | null): boolean =>
 
 /** It gets the line that reports a refused attribute. */
 type OnRefusal = (why: string, ino: number) => unknown;
+
+interface FilledDirectory {
+  readonly ino: number;
+  readonly record: InodeRecord;
+  readonly onRefusal: OnRefusal;
+}
 
 const closedMode = (mode: number): number => mode & ~0o6077;
 
@@ -166,21 +173,42 @@ export class Workshop {
     return `${first}: only its owner has access`;
   }
 
-  async finishDirectory(
-    ino: number,
-    record: InodeRecord,
-    onRefusal: OnRefusal,
+  /** Gives them their own attributes and fields. Returns the failures, by inode. */
+  async finishDirectories(
+    dirs: readonly FilledDirectory[],
     isNewVolume = false,
-  ): Promise<void> {
-    const volume = this.#volume;
-    // The ACL comes first: without it the mode would give the group what is meant as a mask.
-    const refusal = await this.#setXattrs(ino, record.mode, keptXattrs(record, isNewVolume));
-    const fields = fieldsOf(
-      refusal === null ? record : { ...record, mode: closedMode(record.mode) },
-    );
-    if (refusal !== null) await onRefusal(refusal, ino);
+  ): Promise<Map<number, FsError>> {
+    const failures = new Map<number, FsError>(), ready: DirectoryFields[] = [];
+    for (const { ino, record, onRefusal } of dirs) {
+      try {
+        // The ACL comes first: without it the mode would give the group what is meant as a mask.
+        const refusal = await this.#setXattrs(ino, record.mode, keptXattrs(record, isNewVolume));
+        if (refusal !== null) await onRefusal(refusal, ino);
+        const mode = refusal === null ? record.mode : closedMode(record.mode);
+        ready.push({ ino, fields: fieldsOf({ ...record, mode }) });
+      } catch (e) {
+        failures.set(ino, survivable(e));
+      }
+    }
     // The root was there before the restore, and has no mark.
-    if (ino !== ROOT_INO && await volume.finishDirectory(ino, UNFINISHED, fields)) return;
+    const marked = ready.filter(({ ino }) => ino !== ROOT_INO);
+    const results = await this.#volume.finishDirectories(marked, UNFINISHED)
+      .catch((e) => marked.map(() => survivable(e)));
+    for (const dir of ready) {
+      const result = dir.ino !== ROOT_INO && results.shift() ||
+        await this.#finishInSteps(dir).catch(survivable);
+      if (result instanceof FsError) failures.set(dir.ino, result);
+    }
+    return failures;
+  }
+
+  async finishDirectory(ino: number, record: InodeRecord, onRefusal: OnRefusal): Promise<void> {
+    const failure = (await this.finishDirectories([{ ino, record, onRefusal }])).get(ino);
+    if (failure !== undefined) throw failure;
+  }
+
+  async #finishInSteps({ ino, fields }: DirectoryFields): Promise<void> {
+    const volume = this.#volume;
     await volume.setFields(ino, changesOf(fields));
     await changeOne(volume, { ino, remove: [UNFINISHED] });
     await volume.setFields(ino, { ctime: fields.ctime });

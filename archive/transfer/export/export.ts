@@ -81,7 +81,8 @@ export async function exportPaths(
   await using reader = new PieceReader(reading, consulted.inventory, schedule);
   const outcomes = new Outcomes(env.monitor, tell);
   const sums = request.sums === undefined ? null : new ChecksumList(request.sums);
-  const pause = () => ++steps % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
+  const pause = (more = 1) =>
+    (steps += more) % STEPS_PER_PAUSE < more ? env.clock.sleep(0) : undefined;
   const job = { env, plan, schedule, reader, outcomes, sums, pause };
   try {
     if (destination !== null) await new TreeWriter(job, destination).run();

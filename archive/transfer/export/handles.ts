@@ -73,8 +73,13 @@ function nameBytes(name: string): Uint8Array<ArrayBuffer> {
 }
 
 const clamped = (sec: number): bigint => BigInt(Math.max(-(2 ** 62), Math.min(sec, 2 ** 62)));
-const timespecs = (atime: Time, mtime: Time) =>
-  BigInt64Array.of(clamped(atime.sec), BigInt(atime.nsec), clamped(mtime.sec), BigInt(mtime.nsec));
+const TIMESPECS = new BigInt64Array(4);
+
+/** Good until the next call. The runtime takes longer to pass a new buffer than the system to use it. */
+function timespecs(atime: Time, mtime: Time) {
+  TIMESPECS.set([clamped(atime.sec), BigInt(atime.nsec), clamped(mtime.sec), BigInt(mtime.nsec)]);
+  return TIMESPECS;
+}
 
 function makeWithParents(path: string, mode: number): void {
   const make = () => c.mkdirat(linux.AT_FDCWD, cString(path), mode);

@@ -16,7 +16,7 @@ export interface Job {
   readonly outcomes: Outcomes;
   readonly sums: ChecksumList | null;
   /** Call it between small steps: calls of the system block the event loop. */
-  readonly pause: () => void | Promise<void>;
+  readonly pause: (steps?: number) => void | Promise<void>;
 }
 
 /** The files that have a copy, in some directories or in all; the others are reported. Each comes once. */

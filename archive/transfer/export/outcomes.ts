@@ -13,9 +13,8 @@ const paths = (count: number): string => count === 1 ? "1 path" : `${count} path
 /** Attributes of the namespace `scoutfs.` mean nothing elsewhere. */
 export const portableXattrs = (
   { xattrs }: Pick<InodeRecord, "xattrs">,
-): (readonly [string, string])[] => [
-  ...new Map(xattrs.filter(([name]) => !name.startsWith("scoutfs."))),
-];
+): (readonly [string, string])[] =>
+  xattrs.length === 0 ? [] : [...new Map(xattrs.filter(([name]) => !name.startsWith("scoutfs.")))];
 
 export class Outcomes {
   readonly counts = { exported: 0, bytes: 0, present: 0 };

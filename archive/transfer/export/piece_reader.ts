@@ -9,10 +9,10 @@
 import type { Range } from "../../../fs/live/volume.ts";
 import { ColdError, isObstacle, TargetError } from "../../base/errors.ts";
 import { tapesOf } from "../../base/media.ts";
-import { readRange, type Target } from "../../base/target.ts";
+import { filledFrom, readRange, type Target } from "../../base/target.ts";
 import { Fetcher, type Through, type Via } from "../read/fetch.ts";
 import { ForwardReader } from "../read/forward_reader.ts";
-import type { Fetched, PieceCopy } from "../read/piece.ts";
+import { dataSpan, type Fetched, type PieceCopy } from "../read/piece.ts";
 import type { Inventory, Reading } from "../history/inventory.ts";
 import { ListedCopies } from "../history/listed_copies.ts";
 import type { Read, Schedule } from "./schedule.ts";
@@ -48,7 +48,7 @@ export class PieceReader implements AsyncDisposable {
       // The schedule knows nothing of other packs.
       if (found.piece.pack !== read.piece.pack) return await readCopy(found);
       const source = this.#reader ??= new ForwardReader(found.target);
-      source.aheadTo = () => this.schedule.endOfRun(read);
+      source.aheadTo = () => this.schedule.endOfRequest(read);
       try {
         return await readCopy({ ...found, source });
       } catch (e) {
@@ -57,6 +57,41 @@ export class PieceReader implements AsyncDisposable {
       }
     };
     return this.#fetching(read, (fetcher) => fetcher.fetch(read.piece, use), forward);
+  }
+
+  /**
+   * Puts the data of pieces without holes into `data`, one behind the other, and returns the reads whose
+   * data is there and checked. Most arrive with a piece before them. Only the others, and those with a
+   * wrong checksum, need the search for a copy.
+   */
+  async readRun(
+    run: readonly Read[],
+    data: Uint8Array,
+    onFailure: (read: Read, e: unknown) => void,
+  ): Promise<Read[]> {
+    const good: Read[] = [];
+    let at = 0;
+    for (const read of run) {
+      try {
+        const arrived = this.#arrived(read), end = at + read.piece.length;
+        if (arrived !== null) data.set(arrived, at);
+        else await this.read(read, (fetched) => filledFrom(fetched.data, data.subarray(at, end)));
+        good.push(read);
+        at = end;
+      } catch (e) {
+        onFailure(read, e);
+      }
+    }
+    return good;
+  }
+
+  /** The piece's data, if the open request has brought it and its checksum is right. */
+  #arrived({ piece }: Read): Uint8Array | null {
+    const data = piece.pack === this.#pack && this.#reader?.arrived(dataSpan(piece));
+    if (!data) return null;
+    using digest = this.reading.env.hashers.beginSha256();
+    digest.update(data);
+    return digest.finish() === piece.sha256 ? data : null;
   }
 
   /** Of a piece without holes it reads nothing, and keeps the open request. */

@@ -10,6 +10,7 @@ import type { Tables } from "../../base/tables.ts";
 import { memberOf } from "../../stored/pack/editions.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import type { KnownPacks } from "../history/known_packs.ts";
+import { decodeItem, encodeItem } from "../plan/item_codec.ts";
 import type { PlannedFile } from "../plan/plan.ts";
 
 /** One piece of one file. */
@@ -34,34 +35,40 @@ function startOf(piece: Piece): number {
   return at - map!.length;
 }
 
+type StoredFile = { item: string; paths: string };
+
+const fileIn = ({ item, paths }: StoredFile): PlannedFile => (
+  { item: decodeItem(item), paths: JSON.parse(paths) }
+);
+
 export class Schedule {
   #files = 0;
   #lastPack = "";
   /** The reads from `first` to `last` follow each other in one pack, up to the byte `end`. */
-  #run = { first: 0, last: 0, end: 0 };
+  #request = { first: 0, last: 0, end: 0 };
 
   constructor(private readonly tables: Tables, private readonly packs: KnownPacks) {
     tables.define(`
-      CREATE TABLE export_files (id INTEGER PRIMARY KEY, unread INT, file TEXT);
+      CREATE TABLE export_files (id INTEGER PRIMARY KEY, unread INT, item TEXT, paths TEXT);
       CREATE TABLE export_packs (pack TEXT PRIMARY KEY, cartridge TEXT, position INT) WITHOUT ROWID;
       CREATE TABLE export_pieces (id INTEGER PRIMARY KEY, file INT, ino INT, nr INT, pack TEXT,
-        start INT, end INT, piece TEXT, whole TEXT);
+        start INT, end INT, piece TEXT, item TEXT, paths TEXT);
       CREATE TABLE export_reads (id INTEGER PRIMARY KEY, piece INT, pack TEXT, start INT, end INT)`);
   }
 
   /** The file has at least one piece. */
   add(file: PlannedFile): void {
-    const { tables } = this,
-      pieces = file.item.pieces!,
-      id = ++this.#files,
-      text = JSON.stringify(file);
-    const isWhole = pieces.length === 1;
-    if (!isWhole) tables.run("INSERT INTO export_files VALUES (?, ?, ?)", id, pieces.length, text);
+    const { tables } = this, pieces = file.item.pieces!, id = ++this.#files;
+    const stored = [encodeItem(file.item), JSON.stringify(file.paths)],
+      isWhole = pieces.length === 1;
+    if (!isWhole) {
+      tables.run("INSERT INTO export_files VALUES (?, ?, ?, ?)", id, pieces.length, ...stored);
+    }
     for (const [nr, piece] of pieces.entries()) {
-      const { pack, at, length } = piece,
-        texts = isWhole ? [null, text] : [JSON.stringify(piece), null];
+      const { pack, at, length } = piece;
+      const texts = isWhole ? [null, ...stored] : [JSON.stringify(piece), null, null];
       const row = [id, file.item.record.ino, nr, pack, startOf(piece), at + length, ...texts];
-      tables.run("INSERT INTO export_pieces VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)", ...row);
+      tables.run("INSERT INTO export_pieces VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?)", ...row);
       if (pack !== this.#lastPack) this.#addPack(this.#lastPack = pack);
     }
   }
@@ -88,31 +95,31 @@ export class Schedule {
         JOIN export_pieces AS lead ON lead.id = ${lead}
         JOIN export_packs AS place ON place.pack = lead.pack
       ORDER BY place.cartridge, place.position, lead.pack, lead.start, own.id`);
-    const sql = `SELECT read.id, file, ino, own.piece, whole FROM export_reads AS read
+    const sql = `SELECT read.id, file, ino, own.piece, item, paths FROM export_reads AS read
       JOIN export_pieces AS own ON own.id = read.piece WHERE true`;
-    type Row = { file: number; ino: number; piece: string; whole: string | null };
-    for (const { id, file, ino, ...row } of this.tables.paged<Row>(sql, "read.id")) {
-      const whole: PlannedFile | null = row.whole === null ? null : JSON.parse(row.whole);
-      const piece: Piece = whole === null ? JSON.parse(row.piece) : whole.item.pieces![0];
-      yield { id, file, ino, piece, whole };
+    type Row = StoredFile & { file: number; ino: number; piece: string | null };
+    for (const row of this.tables.paged<Row>(sql, "read.id")) {
+      const whole = row.piece === null ? fileIn(row) : null;
+      const piece: Piece = whole === null ? JSON.parse(row.piece!) : whole.item.pieces![0];
+      yield { id: row.id, file: row.file, ino: row.ino, piece, whole };
     }
   }
 
   /** The byte up to which one request can serve this read and those that follow it. */
-  endOfRun({ id }: Read): number {
-    if (this.#run.first <= id && id <= this.#run.last) return this.#run.end;
+  endOfRequest({ id }: Read): number {
+    if (this.#request.first <= id && id <= this.#request.last) return this.#request.end;
     const sql = `SELECT own.id AS last, own.end FROM export_reads AS own
         LEFT JOIN export_reads AS next ON next.id = own.id + 1
       WHERE own.id >= ? AND (next.pack IS NOT own.pack
         OR next.start NOT BETWEEN own.end AND own.end + ${MAX_GAP_BYTES})
       ORDER BY own.id LIMIT 1`;
-    this.#run = { first: id, ...this.tables.one<{ last: number; end: number }>(sql, id)! };
-    return this.#run.end;
+    this.#request = { first: id, ...this.tables.one<{ last: number; end: number }>(sql, id)! };
+    return this.#request.end;
   }
 
   fileOf({ file, whole }: Read): PlannedFile {
-    const sql = "SELECT file FROM export_files WHERE id = ?";
-    return whole ?? JSON.parse(this.tables.one<{ file: string }>(sql, file)!.file);
+    const sql = "SELECT item, paths FROM export_files WHERE id = ?";
+    return whole ?? fileIn(this.tables.one<StoredFile>(sql, file)!);
   }
 
   /** How many pieces of the read's file are still to be written. Null: it was given up. */

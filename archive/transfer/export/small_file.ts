@@ -1,5 +1,5 @@
 /**
- * Writes a batch of small files, whose data has had its checksums, into the staging directory. Any thread
+ * Writes a run of small files, whose data has had its checksums, into the staging directory. Any thread
  * can do that. Only one may give them their names: where a rename cannot refuse a name that is taken, two
  * would replace each other's files.
  */

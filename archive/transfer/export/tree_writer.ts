@@ -14,7 +14,6 @@ import { S_IFMT } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import { SpoolError, survivable } from "../../base/errors.ts";
-import { filledFrom } from "../../base/target.ts";
 import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
 import { placerOf } from "../read/piece.ts";
 import { isWithin, join, nameOf, parentOf } from "../history/paths.ts";
@@ -26,10 +25,11 @@ import type { FileHandle, Inode } from "./handles.ts";
 import { filesOf, type Job, knownChecksum } from "./job.ts";
 import type { Read } from "./schedule.ts";
 import { SinkError } from "./streams.ts";
-import { SMALL_BYTES, WriteThreads } from "./write_threads.ts";
+import { RUN_BYTES, RUN_FILES, RunWriter } from "./run_writer.ts";
 
 /** In the staging directory, of what is made in one go. The schedule numbers its files from 1. */
 const WITHOUT_DATA = "0";
+const SMALL_BYTES = 1 << 20;
 const HASH_BYTES = 4 << 20;
 const OWNER_ALL = 0o700;
 
@@ -46,6 +46,24 @@ const isUnfinished = ({ mode, uid }: Stat, { uid: stagingUid }: Stat): boolean =
 
 const isSmall = ({ whole, piece }: Read): boolean =>
   whole !== null && piece.map === undefined && piece.length <= SMALL_BYTES;
+
+/** In their order: runs of small files of one pack, and each other piece alone. */
+function* runsOf(reads: Iterable<Read>): Generator<Read[]> {
+  let run: Read[] = [], bytes = 0;
+  for (const read of reads) {
+    const { pack, length } = read.piece, [first] = run;
+    const fits = first === undefined ||
+      isSmall(first) && isSmall(read) && first.piece.pack === pack &&
+        run.length < RUN_FILES && bytes + length <= RUN_BYTES;
+    if (!fits) {
+      yield run;
+      [run, bytes] = [[], 0];
+    }
+    run.push(read);
+    bytes += length;
+  }
+  if (run.length > 0) yield run;
+}
 
 export class TreeWriter {
   /** Its owner is whom the filesystem takes this process for. */
@@ -70,11 +88,11 @@ export class TreeWriter {
     }
     this.#hasMadeAll = job.outcomes.counts.exported === belowRoot;
     for (const file of filesOf(job)) await this.#attempt(file.paths, () => this.#begin(file));
-    await using threads = new WriteThreads(to.staging, job.outcomes);
-    for (const read of schedule.reads("pack")) {
-      await (isSmall(read) ? this.#addSmallFile(read, threads) : this.#addPiece(read));
+    await using writer = new RunWriter(to.staging, job.env.clock);
+    for (const run of runsOf(schedule.reads("pack"))) {
+      await (isSmall(run[0]) ? this.#addRun(run, writer) : this.#addPiece(run[0]));
     }
-    await threads.finish();
+    await writer.finish();
     this.#orEnd(() => to.removeStaging());
     for (const dir of plan.directories("children first")) {
       if (dir.isUnfinished) await this.#attempt([dir.path], () => this.#finishDirectory(dir));
@@ -231,19 +249,30 @@ export class TreeWriter {
     if (paths.length > 0) this.job.outcomes.exported({ ...file, paths });
   }
 
-  async #addSmallFile(read: Read, threads: WriteThreads): Promise<void> {
-    const { env, reader } = this.job, { length: size, sha256 } = read.piece;
-    const file = read.whole!, { paths, item: { record } } = file, name = `${read.file}`;
-    const onEnd = async (failure: FsError | null) => {
-      if (failure === null) return await this.#publish(file, name, sha256);
-      this.#fail(paths, failure);
-      this.to.staging.remove(name);
-    };
-    const buffer = await threads.bufferFor(size);
-    await this.#attempt(paths, async () => {
-      await reader.read(read, ({ data }) => filledFrom(data, buffer));
-      env.monitor.done.restored.bytes += size;
-      threads.add({ name, path: paths[0], size, fields: fieldsOf(record) }, onEnd);
+  async #addRun(run: readonly Read[], writer: RunWriter): Promise<void> {
+    const { env, reader, outcomes, pause } = this.job;
+    const fail = ({ whole }: Read, e: unknown) => this.#fail(whole!.paths, e);
+    await pause(run.length);
+    const good = await reader.readRun(run, writer.data, fail);
+    const files = good.map(({ file, whole, piece }) => (
+      {
+        name: `${file}`,
+        path: whole!.paths[0],
+        size: piece.length,
+        fields: fieldsOf(whole!.item.record),
+      }
+    ));
+    for (const { size } of files) env.monitor.done.restored.bytes += size;
+    await writer.write(files, async ({ remarks, failures }) => {
+      for (const remark of remarks) outcomes.common(...remark);
+      for (const [i, read] of good.entries()) {
+        const failure = failures.get(i), { name } = files[i];
+        if (failure === undefined) await this.#publish(read.whole!, name, read.piece.sha256);
+        else {
+          fail(read, new FsError(failure.errno, failure.message));
+          this.to.staging.remove(name);
+        }
+      }
     });
   }
 

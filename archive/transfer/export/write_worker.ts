@@ -1,4 +1,4 @@
-/** A thread of write_threads.ts. It answers each batch with what became of it. */
+/** A thread of run_writer.ts. It answers each run with what became of it. */
 
 import { parentPort, workerData as stagingFd } from "node:worker_threads";
 import { DirectoryHandle } from "./handles.ts";

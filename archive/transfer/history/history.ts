@@ -122,8 +122,12 @@ export class History {
     const files = claims.length === 1 ? [] : claims.filter(({ kind }) => kind !== "directory");
     const found = files.length === 0 ? null : this.#tables.recordsOfNamed(point, files);
     const recorded = ({ ino }: Named) => found?.get(ino) ?? this.#tables.requireAt(point, ino);
-    return [...Map.groupBy(claims, ({ name }) => name)]
-      .map(([name, same]) => [name, newestOf(same.map(recorded))]);
+    const newest = new Map<string, Recorded>();
+    for (const claim of claims) {
+      const own = recorded(claim), other = newest.get(claim.name);
+      if (other === undefined || byRecording(other, own) <= 0) newest.set(claim.name, own);
+    }
+    return Array.from(newest, ([name, { record }]) => [name, record]);
   }
 
   /**

@@ -6,6 +6,7 @@ import { type InodeRecord, isRecord, timeOf } from "../../stored/catalog/record.
 import type { ReadingEnv } from "../../base/env.ts";
 import { Editions } from "../../stored/copies/editions.ts";
 import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
+import { onlyPieceOf } from "../../stored/index/record_codec.ts";
 import type { Findings } from "../../stored/index/update.ts";
 import { dataKeyOf } from "../../stored/pack/editions.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
@@ -161,6 +162,8 @@ export class Inventory implements Disposable {
     accepts: (later: PackedVersion) => boolean,
   ): Promise<Item> {
     if (!isFile(record)) return { record, pieces: [] };
+    const plain = this.#onlyContents(era, record);
+    if (plain !== null) return plain;
     let best = await this.#inLatestEditions(this.#stamped(era, record));
     const isSound = best?.pieces?.every(({ pack }) =>
       this.packs.get(pack).locations.length > 0 && !this.packs.isBad(pack)
@@ -196,6 +199,19 @@ export class Inventory implements Disposable {
       [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
         .find((r) => r.version === version && r.size === size);
     return { record: reverted(wanted, earlier ?? best.record), pieces, wanted };
+  }
+
+  /**
+   * Most files leave no choice: no manifest tells of other contents, and their own lie in one pack that is
+   * listed, was verified and has no other edition. Null for all others.
+   */
+  #onlyContents(era: number, record: InodeRecord): Item | null {
+    const { packs } = this, piece = onlyPieceOf(record);
+    if (piece === null || !packs.hasAll || this.packed.eras.has(era)) return null;
+    const isSound = packs.get(piece.pack).locations.length > 0 && packs.wasVerified(piece.pack);
+    return isSound && packs.editionsOf(piece.pack).length === 1
+      ? { record, pieces: [piece] }
+      : null;
   }
 
   async #inLatestEditions(item: Item | null): Promise<Item | null> {

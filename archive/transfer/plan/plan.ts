@@ -12,6 +12,7 @@ import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
 import { isDirectory, millisecondsOf } from "../../stored/state/inodes.ts";
 import type { Item } from "../history/inventory.ts";
 import { parentOf } from "../history/paths.ts";
+import { decodeItem, encodeItem } from "./item_codec.ts";
 import { PlannedPacks } from "./planned_packs.ts";
 import { escaped, type Tables, unescaped } from "../../base/tables.ts";
 
@@ -39,6 +40,8 @@ export interface PlannedDirectory {
   /** Null if it is not there. */
   readonly ino: number | null;
   readonly isUnfinished: boolean;
+  /** This restore has made it. */
+  readonly isNew: boolean;
 }
 
 /** An inode that is no directory, with all of its names. */
@@ -63,25 +66,29 @@ interface Row {
   taken: number;
   ino: number | null;
   unfinished: number;
+  made: number;
 }
 
 const PAGE_ROWS = 512;
 
+const itemIn = (row: Row | undefined): Item | null => row?.item ? decodeItem(row.item) : null;
+
 const directoryOf = (row: Row): PlannedDirectory => ({
   id: row.id,
   path: unescaped(row.path),
-  item: row.item && JSON.parse(row.item),
+  item: itemIn(row),
   era: row.era,
   share: row.share,
   isTaken: row.taken === 1,
   ino: row.ino,
   isUnfinished: row.unfinished === 1,
+  isNew: row.made === 1,
 });
 
 /** Paths with one key become links. A file that stands in for another is no link to what it became. */
 function inodeKeyOf(era: number, { record: { ino, version, crtime }, wanted }: Item): string {
   const standsFor = wanted === undefined || wanted.ino === ino ? "" : ` for ${wanted.ino}`;
-  return `${era} ${ino} ${version} ${crtime}${standsFor}`;
+  return `${era} ${ino} ${version} ${crtime[0]},${crtime[1]}${standsFor}`;
 }
 
 export class Plan {
@@ -94,7 +101,7 @@ export class Plan {
     tables.define(`
       CREATE TABLE plan (id INTEGER PRIMARY KEY, path TEXT UNIQUE, up INT, isDir INT,
         provisional INT, inode TEXT, bytes REAL, share INT DEFAULT ${JOINT}, taken INT DEFAULT 0,
-        walkedFor INT, ino INT, unfinished INT DEFAULT 0, era INT, item TEXT);
+        walkedFor INT, ino INT, unfinished INT DEFAULT 0, made INT, era INT, item TEXT);
       CREATE INDEX plan_by_inode ON plan (inode);
       CREATE INDEX plan_by_parent ON plan (up, isDir)`);
   }
@@ -113,13 +120,13 @@ export class Plan {
 
   /** Null also for a directory of which only the paths of files tell. */
   itemAt(path: string): Item | null {
-    return JSON.parse(this.#find(path)?.item ?? "null");
+    return itemIn(this.#find(path));
   }
 
   /** The file that an era after this one has put at the path for good, if any. */
   laterFileAt(path: string, era: number): Item | null {
     const row = this.#find(path);
-    return row && row.era > era && !row.isDir && !row.provisional ? JSON.parse(row.item!) : null;
+    return row && row.era > era && !row.isDir && !row.provisional ? itemIn(row) : null;
   }
 
   isProvisional(path: string): boolean {
@@ -133,7 +140,7 @@ export class Plan {
     if (had !== undefined && (!had.provisional || item === null)) return true;
     if (had?.item && item !== null) {
       // A file without a copy gives way to the one that had its name before, and is still reported.
-      const { record, pieces }: Item = JSON.parse(had.item);
+      const { record, pieces } = decodeItem(had.item);
       if (pieces === null && !supersedes(item, record)) item = { ...item, wanted: record };
     }
     const up = path === "" ? 0 : this.#directory(parentOf(path));
@@ -146,7 +153,7 @@ export class Plan {
       +isProvisional,
       inode,
       item && bytesOf(item),
-      item && JSON.stringify(item),
+      item && encodeItem(item),
     ];
     const sql = `INSERT OR REPLACE INTO plan
       (id, path, up, era, isDir, provisional, inode, bytes, item)
@@ -198,9 +205,14 @@ export class Plan {
     }
   }
 
-  setDirectory({ id }: PlannedDirectory, ino: number | null, isUnfinished: boolean): void {
-    const sql = "UPDATE plan SET taken = 1, ino = ?, unfinished = ? WHERE id = ?";
-    this.tables.run(sql, ino, +isUnfinished, id);
+  setDirectory(
+    { id }: PlannedDirectory,
+    ino: number | null,
+    isUnfinished: boolean,
+    isNew = false,
+  ): void {
+    const sql = "UPDATE plan SET taken = 1, ino = ?, unfinished = ?, made = ? WHERE id = ?";
+    this.tables.run(sql, ino, +isUnfinished, +isNew, id);
   }
 
   /** Notes that the share's work below it begins. False if it has none there, or has done it. */
@@ -227,7 +239,7 @@ export class Plan {
     for (const rows of this.tables.pages<Row>(sql, "id", dir.id, share)) {
       yield rows.flatMap(({ path, era, item, inode }) =>
         inode === null
-          ? { era, item: JSON.parse(item!), paths: [unescaped(path)] }
+          ? { era, item: decodeItem(item!), paths: [unescaped(path)] }
           : this.#take(inode)
       );
     }
@@ -250,7 +262,7 @@ export class Plan {
     if (rows.length === 0) return [];
     this.tables.run("UPDATE plan SET taken = 1 WHERE inode = ?", inode);
     const [{ era, item }] = rows;
-    return [{ era, item: JSON.parse(item!), paths: rows.map(({ path }) => unescaped(path)) }];
+    return [{ era, item: decodeItem(item!), paths: rows.map(({ path }) => unescaped(path)) }];
   }
 
   #find(path: string): Row | undefined {

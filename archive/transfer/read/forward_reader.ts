@@ -30,6 +30,16 @@ export class ForwardReader implements Readable, AsyncDisposable {
     }
   }
 
+  /** Takes a range of the open request's object if all of it has arrived. It is good until the next call. */
+  arrived({ offset, length }: Range): Uint8Array | null {
+    const bytes = this.#request?.bytes;
+    if (!bytes || offset < bytes.position || offset + length > bytes.position + bytes.atHand) {
+      return null;
+    }
+    bytes.upTo(offset - bytes.position);
+    return bytes.upTo(length);
+  }
+
   #serves(key: string, { offset, length }: Range): boolean {
     const request = this.#request;
     return request?.key === key && offset >= request.bytes.position &&

@@ -1,6 +1,7 @@
 /**
- * Compares a plan with the volume and makes what is missing, depth first. A directory gets its own
- * fields, which open it to its users, as soon as all below it is there.
+ * Compares a plan with the volume and makes what is missing, depth first. It works in runs: the files of
+ * neighbouring directories are made together. At the end of a run, each directory with all below it there
+ * gets its own fields, which open it to its users.
  *
  * Invariants:
  * - Nothing that is there is changed, unless a restore has left it unfinished or stale (newer.ts).
@@ -28,12 +29,22 @@ import { differenceOf, wouldExpose } from "../build/taken_names.ts";
 /** The inode of a directory that was made, or what has its name. */
 type Ensured = number | Exclude<Found, null>;
 
+/** A run ends when it has so many files and directories. */
+const RUN_PATHS = 512;
+
+const placeIn = ({ ino, isNew }: PlannedDirectory, path: string): Place => (
+  { path, parent: ino, isInNewDirectory: isNew }
+);
+const ownerOf = ({ item }: PlannedDirectory) => item?.record.uid;
+
 export class Builder {
   /** Whether something else had the name of a directory, so that all below it was left out. */
   hasSkippedTree = false;
   readonly #building: Building;
   readonly #files: FileBuilder;
   readonly #plan: Plan;
+  /** The files of the present run, and the directories that it completes, children first. */
+  #run = { files: [] as PlacedFile[], completed: [] as PlannedDirectory[] };
 
   constructor(private readonly env: ArchiveEnv, private readonly orders: Orders) {
     this.#building = new Building(env, orders);
@@ -55,46 +66,71 @@ export class Builder {
     if (plan.typeAt("") === null) return;
     if (!plan.directoryAt("").isTaken) await this.#root(plan.directoryAt(""));
     for (const path of [...first, ""]) {
-      if (plan.typeAt(path) === "other") await this.#build(plan.takeFileAt(path, share), null);
+      if (plan.typeAt(path) === "other") await this.#add(plan.takeFileAt(path, share), null);
       else if (plan.beginTree(plan.directoryAt(path), share)) {
         await this.#tree(await this.#reach(path), share);
       }
+      await this.#endRun(share);
     }
-    await this.orders.journal?.flush();
   }
 
   async #tree(dir: PlannedDirectory, share: number): Promise<void> {
-    const plan = this.#plan, { workshop, isNewVolume } = this.orders;
-    for (const files of plan.takeFilesIn(dir, share)) await this.#build(files, dir);
+    const plan = this.#plan;
+    for (const files of plan.takeFilesIn(dir, share)) {
+      await this.#add(files, dir);
+      if (this.#isRunFull) await this.#endRun(share);
+    }
     for (const batch of plan.directoriesIn(dir, share)) {
-      await this.#directories(batch.filter(({ isTaken }) => !isTaken), dir.ino);
+      await this.#directories(batch.filter(({ isTaken }) => !isTaken), dir);
       for (const below of batch) {
-        if (plan.beginTree(below, share)) await this.#tree(plan.directoryAt(below.path), share);
+        if (!plan.beginTree(below, share)) continue;
+        await this.#tree(plan.directoryAt(below.path), share);
+        // A user's tree does not wait for the files of the next user.
+        if (this.#isRunFull || ownerOf(below) !== ownerOf(dir)) await this.#endRun(share);
       }
     }
-    if (workshop === null || !dir.isUnfinished || dir.share !== share) return;
-    const onRefusal = (why: string) => this.#building.tell("failed", dir.path, why);
-    const finish = async () => {
-      await this.orders.journal?.flush();
-      await workshop.finishDirectory(dir.ino!, dir.item!.record, onRefusal, isNewVolume);
-      if (dir.path === "") this.#building.note(dir.era, "", dir.ino!);
-    };
-    await this.#building.each([dir], ({ path }) => path, finish);
+    this.#run.completed.push(dir);
   }
 
   /** `dir` is where most of their names are. The directories of the others are made on the way. */
-  async #build(files: readonly FileOfEra[], dir: PlannedDirectory | null): Promise<void> {
-    const placed: PlacedFile[] = [];
+  async #add(files: readonly FileOfEra[], dir: PlannedDirectory | null): Promise<void> {
     for (const { era, item, paths } of files) {
       const places: Place[] = [];
       for (const path of paths) {
         const above = parentOf(path);
-        places.push({ path, parent: (above === dir?.path ? dir : await this.#reach(above)).ino });
+        places.push(placeIn(above === dir?.path ? dir : await this.#reach(above), path));
       }
-      placed.push({ era, item, places });
+      this.#run.files.push({ era, item, places });
     }
-    await this.#files.build(placed);
-    await this.orders.journal?.flush();
+  }
+
+  get #isRunFull(): boolean {
+    return this.#run.files.length + this.#run.completed.length >= RUN_PATHS;
+  }
+
+  /** The journal comes before the directories: once they are open, users can delete their files. */
+  async #endRun(share: number): Promise<void> {
+    const { files, completed } = this.#run, { journal } = this.orders;
+    this.#run = { files: [], completed: [] };
+    await this.#files.build(files);
+    await journal?.flush();
+    await this.#finish(completed.filter((dir) => dir.isUnfinished && dir.share === share));
+    await journal?.flush();
+  }
+
+  async #finish(dirs: readonly PlannedDirectory[]): Promise<void> {
+    const building = this.#building, { workshop, isNewVolume } = this.orders;
+    if (workshop === null) return;
+    const filled = dirs.map(({ ino, item, path }) => ({
+      ino: ino!,
+      record: item!.record,
+      onRefusal: (why: string) => building.tell("failed", path, why),
+    }));
+    const failures = await workshop.finishDirectories(filled, isNewVolume);
+    for (const { era, path, ino } of dirs) {
+      if (failures.has(ino!)) building.fail(path, failures.get(ino!));
+      else if (path === "") building.note(era, "", ino!);
+    }
   }
 
   /** The directory at `path`, after those that lead to it were made. */
@@ -103,7 +139,7 @@ export class Builder {
     let dir = this.#plan.directoryAt(path);
     for (; !dir.isTaken; dir = this.#plan.directoryAt(parentOf(dir.path))) way.push(dir);
     for (const next of way.toReversed()) {
-      await this.#directories([next], dir.ino);
+      await this.#directories([next], dir);
       dir = this.#plan.directoryAt(next.path);
     }
     return dir;
@@ -158,16 +194,16 @@ export class Builder {
     return true;
   }
 
-  async #directories(all: readonly PlannedDirectory[], parent: number | null): Promise<void> {
+  async #directories(all: readonly PlannedDirectory[], parent: PlannedDirectory): Promise<void> {
     const building = this.#building, dirs: PlannedDirectory[] = [];
-    for (const dir of all) if (!await this.#takeFromJournal(dir, parent)) dirs.push(dir);
+    for (const dir of all) if (!await this.#takeFromJournal(dir, parent.ino)) dirs.push(dir);
     const ensured = await this.#ensure(
-      dirs.map(({ path, item }) => ({ parent, path, record: item?.record ?? null })),
+      dirs.map(({ path, item }) => ({ ...placeIn(parent, path), record: item?.record ?? null })),
     );
     for (const [i, dir] of dirs.entries()) {
       const found = ensured[i], { path, item } = dir;
       if (typeof found === "number") {
-        this.#plan.setDirectory(dir, found, item !== null);
+        this.#plan.setDirectory(dir, found, item !== null, true);
         if (item === null) {
           building.tell("note", path, "its owner is not known: only root can enter it");
         }
@@ -199,7 +235,8 @@ export class Builder {
 
   /** Makes the directories whose names are free. */
   async #ensure(wanted: readonly (Place & { record: InodeRecord | null })[]): Promise<Ensured[]> {
-    const found = await this.#building.find(wanted), now = this.env.clock.now();
+    const presumedFree = new Set(wanted.filter(({ isInNewDirectory }) => isInNewDirectory));
+    const found = await this.#building.find(wanted, presumedFree), now = this.env.clock.now();
     const inodes = wanted.filter((_, i) => found[i] === null)
       .map((place) => newDirectory(linkOf(place), place.record, now));
     const made = (await this.#make(inodes)).values(), ensured: Ensured[] = [];

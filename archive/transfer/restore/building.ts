@@ -35,6 +35,8 @@ export interface Place {
   readonly path: string;
   /** The inode of its directory; null if that is not there. */
   readonly parent: number | null;
+  /** This restore has made its directory, so that only another restore can have taken the name. */
+  readonly isInNewDirectory?: boolean;
 }
 
 /** What has a name now. Null: nothing; `unreachable`: its directory is not there. */
@@ -83,16 +85,18 @@ export class Building {
     });
   }
 
-  async find(places: readonly Place[]): Promise<Found[]> {
+  /** The names that are `presumedFree` are not looked up: making them fails if they are taken. */
+  async find(places: readonly Place[], presumedFree?: ReadonlySet<Place>): Promise<Found[]> {
     if ((this.#sincePause += places.length) >= NAMES_PER_PAUSE) await this.pause();
     const { volume } = this.env;
-    const isReal = ({ parent }: Place) =>
-      parent !== null && parent !== IMAGINED && parent !== DELETED;
-    const inos = await volume.lookupAll(places.filter(isReal).map(linkOf));
+    const isAsked = (place: Place) =>
+      place.parent !== null && place.parent !== IMAGINED && place.parent !== DELETED &&
+      !presumedFree?.has(place);
+    const inos = await volume.lookupAll(places.filter(isAsked).map(linkOf));
     const infos = await volume.describe(inos.filter((ino) => typeof ino === "number"));
     let nextIno = 0, nextInfo = 0;
     return places.map((place) => {
-      if (!isReal(place)) return place.parent === null ? "unreachable" : null;
+      if (!isAsked(place)) return place.parent === null ? "unreachable" : null;
       const ino = inos[nextIno++];
       return typeof ino === "number" ? infos[nextInfo++] : ino;
     });

@@ -1,5 +1,5 @@
 /**
- * Compares a batch of planned files with the volume, and makes what is missing.
+ * Compares a run of planned files with the volume, and makes what is missing.
  *
  * Invariant: a file gets all of its names at once, so that no directory is finished without one.
  */
@@ -49,26 +49,48 @@ export class FileBuilder {
   ) {}
 
   async build(files: readonly PlacedFile[], isRetry = false): Promise<void> {
-    const { building } = this, missing: PlacedFile[] = [], ready: PlacedFile[] = [];
-    const found = await building.find(files.flatMap(({ places }) => places));
+    const { building } = this, missing: PlacedFile[] = [];
+    const owed = new Set(
+      files.filter((file) =>
+        file.item.pieces !== null && file.places.every((place) => this.#isOwed(file, place))
+      ),
+    );
+    const presumedFree = new Set<Place>();
+    for (const { places } of isRetry ? [] : owed) {
+      // Another share may have made a file with several names, and only some of those yet.
+      if (places.length === 1 && places[0].isInNewDirectory) presumedFree.add(places[0]);
+    }
+    const all = await building.find(files.flatMap(({ places }) => places), presumedFree);
+    const others = new Map<PlacedFile, Found[]>();
     let next = 0;
-    const cases = files.map((file) => ({
-      file,
-      found: found.slice(next, next += file.places.length),
-    }));
-    await building.each(cases, ({ file }) => pathOf(file), async ({ file, found }) => {
-      const isNew = file.item.pieces !== null && found.every((one) => one === null) &&
-        file.places.every((place) => this.#isOwed(file, place));
-      const rest = isNew ? file : await this.#completeExisting(file, found);
+    for (const file of files) {
+      const found = all.slice(next, next += file.places.length);
+      if (owed.has(file) && found.every((one) => one === null)) missing.push(file);
+      else others.set(file, found);
+    }
+    await building.each(others.keys(), pathOf, async (file) => {
+      const rest = await this.#completeExisting(file, others.get(file)!);
       if (rest !== null) missing.push(rest);
     });
     // Only now: comparing can take longer than a pardon lasts.
-    await building.each(missing, pathOf, async (file) => {
-      await this.#requirePacks(file.item.pieces!);
-      ready.push(file);
-    });
+    const ready = await this.#withUsablePacks(missing);
     const taken = await this.#make(ready, isRetry);
     if (taken.length > 0) await this.build(taken, true);
+  }
+
+  /** Reports the other files. Neighbours mostly have the same packs, which are asked for once. */
+  async #withUsablePacks(files: readonly PlacedFile[]): Promise<PlacedFile[]> {
+    const packsOf = ({ item }: PlacedFile) => item.pieces!.map(({ pack }) => pack).join();
+    const failed = new Set<PlacedFile>();
+    for (const same of Map.groupBy(files, packsOf).values()) {
+      await this.#requirePacks(same[0].item.pieces!).catch((e: unknown) => {
+        for (const file of same) {
+          this.building.fail(pathOf(file), e);
+          failed.add(file);
+        }
+      });
+    }
+    return files.filter((file) => !failed.has(file));
   }
 
   #entriesOf({ era }: PlacedFile, { path }: Place) {

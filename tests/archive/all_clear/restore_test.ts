@@ -452,8 +452,8 @@ allClear("everything is restored", test, {
     async "the volume fails to finish a directory"() {
       const s = await archived();
       s.lose();
-      const env = s.env(), finishDirectory = () => Promise.reject(errnoError(EIO));
-      await s.restore({ all: true }, { ...env, volume: { ...env.volume, finishDirectory } });
+      const env = s.env(), finishDirectories = () => Promise.reject(errnoError(EIO));
+      await s.restore({ all: true }, { ...env, volume: { ...env.volume, finishDirectories } });
       assert.ok(!await isWhole(s));
       await assertRestores(s, [], FILES);
     },

@@ -363,15 +363,16 @@ export function modelVolume(
             ? null
             : await call("make", () => make(disk, inode)),
       ),
-    async finishDirectory(ino, mark, fields) {
-      if (mount.lacksMake) return false;
-      await call(
-        "setFields",
-        () => disk.get(ino).xattrs.has(mark) && Object.assign(disk.edit(ino), fields),
-      );
-      await change(disk, call, { ino, remove: disk.get(ino).xattrs.has(mark) ? [mark] : [] });
-      return true;
-    },
+    finishDirectories: (dirs, mark) =>
+      each(dirs, async ({ ino, fields }) => {
+        if (mount.lacksMake) return false;
+        await call(
+          "setFields",
+          () => disk.get(ino).xattrs.has(mark) && Object.assign(disk.edit(ino), fields),
+        );
+        await change(disk, call, { ino, remove: disk.get(ino).xattrs.has(mark) ? [mark] : [] });
+        return true;
+      }),
     open: (ino) => call("open", () => fileOf(disk, call, disk.get(ino).ino)),
     openToWrite: (link) =>
       call("openToWrite", () => {

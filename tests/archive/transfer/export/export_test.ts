@@ -183,6 +183,24 @@ test("a file without a good copy is named and left out", async (place) => {
   }
 });
 
+test("a bad file at any place in a run fails alone, unless another copy has it", async (place) => {
+  const names = ["0", "1", "2", "3"];
+  for (const bad of names) {
+    const s = await Scene.begin(["a", "b"]);
+    for (const name of names) s.disk.put(name, s.bytes(100 + 10 * +name));
+    await s.run();
+    const wanted = listingOf(s.disk);
+    spoilData(s, bad);
+    assert.deepEqual(await exported(place, s.env(), "directory"), []);
+    assert.deepEqual(place.files(), names);
+    assert.match(place.said.join(), /wrong checksum: trying another copy/);
+    spoilData(s, bad, { target: "b" });
+    assert.deepEqual(await exported(place, s.env(), "directory"), [`failed ${bad}`]);
+    delete wanted[bad];
+    assert.deepEqual(place.listing(), wanted);
+  }
+});
+
 test("a stream breaks off where a later piece of a file is bad", async (place) => {
   const s = await sample();
   spoilData(s, "pieces", { piece: 1 });
@@ -269,7 +287,12 @@ test("nothing is replaced, and no link leads outside", async (place) => {
   await assert.rejects(place.export(s.env(), "directory"), /another export is writing there/);
 });
 
-/** More than the main thread writes itself. */
+/** Each look at the clock takes a second, so that threads take over after the first run of files. */
+function withSlowCalls(env: ReturnType<Scene["env"]>): typeof env {
+  let now = env.clock.now();
+  return { ...env, clock: { now: () => now += 1000, sleep: (ms) => env.clock.sleep(ms) } };
+}
+
 async function manySmallFiles() {
   const s = await Scene.begin(["a"]);
   s.policy = { ...s.policy, packBytes: 16 * BLOCK };
@@ -288,7 +311,7 @@ test("threads write small files with all their fields, also after an interruptio
   const env = s.env({
     step: (what) => void (/read packs/.test(what) && --left === 0 && env.kill()),
   });
-  await assert.rejects(place.export(env, "directory"), KILLED);
+  await assert.rejects(place.export(withSlowCalls(env), "directory"), KILLED);
   const files = Object.entries(place.listing()).filter(([, fields]) => fields[5] !== true);
   assert.ok(files.length > 128 && files.length < 900, `${files.length} files`);
   for (const [path, fields] of files) assert.deepEqual(fields, wanted[path]);
@@ -302,14 +325,16 @@ test("a file that a thread cannot write fails alone, and a full disk ends the ex
   let reads = 0;
   const step = (what: string) =>
     void (/read packs/.test(what) && ++reads === 1 && place.sh("rmdir out/d3; touch out/d3"));
-  const problems = await place.export(s.env({ step }), "directory");
+  const problems = await place.export(withSlowCalls(s.env({ step })), "directory");
   const lost = [...s.disk.tree().keys()].filter((path) => path.startsWith("d3"));
   assert.deepEqual(problems, lost.map((path) => `failed ${path}`).sort());
   assert.equal(place.sh("cd out; sha256sum -c ../sums | wc -l"), `${900 - lost.length + 1}\n`);
   place.sh("mount -t tmpfs -o size=256k none out");
   try {
-    await assert.rejects(place.export(s.env(), "directory"), /out: No space left on device/);
-    assert.equal(place.sh("find out -type f -empty -o -name '.scoutfs*'"), "");
+    for (const env of [withSlowCalls(s.env()), s.env()]) {
+      await assert.rejects(place.export(env, "directory"), /out: No space left on device/);
+      assert.equal(place.sh("find out -type f -empty -o -name '.scoutfs*'"), "");
+    }
   } finally {
     place.sh("umount out");
   }

@@ -1,0 +1,24 @@
+/**
+ * Items as the tables of a plan hold them: JSON lists, which are about half as long as the items' own JSON.
+ *
+ * Invariant: decoding gives the item back, apart from its record's stamps. Its pieces say where its data is.
+ */
+
+import { isStampXattr } from "../../stored/state/stamp.ts";
+import type { Item } from "../history/inventory.ts";
+
+export function encodeItem({ record, pieces, wanted }: Item): string {
+  const { ino, mode, uid, gid, size, version, atime, mtime, ctime, crtime, links } = record;
+  const { rdev, project, retention, target } = record;
+  const xattrs = record.xattrs.filter((pair) => !isStampXattr(pair[0]));
+  const usual = [ino, mode, uid, gid, size, version, atime, mtime, ctime, crtime, links, xattrs];
+  return JSON.stringify([usual, { rdev, project, retention, target }, pieces, wanted ?? null]);
+}
+
+export function decodeItem(text: string): Item {
+  const [usual, rare, pieces, wanted] = JSON.parse(text);
+  const [ino, mode, uid, gid, size, version, atime, mtime, ctime, crtime, links, xattrs] = usual;
+  const record = { ino, mode, uid, gid, size, version, atime, mtime, ctime, crtime, links, xattrs };
+  Object.assign(record, rare);
+  return wanted === null ? { record, pieces } : { record, pieces, wanted };
+}
