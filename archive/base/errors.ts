@@ -110,3 +110,9 @@ export function survivable(e: unknown): FsError {
   if (!(e instanceof FsError) || isMountLost(e)) throw e;
   return e;
 }
+
+/** For `catch`. */
+export function nullIfDamaged(e: unknown): null {
+  if (!(e instanceof DamageError)) throw e;
+  return null;
+}

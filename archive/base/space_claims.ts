@@ -3,7 +3,8 @@
 import { Slots } from "./slots.ts";
 
 export interface SpaceClaim {
-  readonly ino: number;
+  /** Null for a run of files, which have no online data to protect from a release. */
+  readonly ino: number | null;
   /** What the file has yet to take. */
   bytes: number;
   readonly ended: Promise<void>;

@@ -16,6 +16,8 @@ export interface Agent extends Archive {
   readonly repairing: Set<number>;
   /** `Volume.change` for work that runs file by file. */
   readonly change: (change: InodeChange) => Promise<FsError | null>;
+  /** The same for runs of files. They take turns among themselves, so no single change waits for them. */
+  readonly changeRun: (changes: InodeChange[]) => Promise<(FsError | null)[]>;
 }
 
 export const agentOf = (archive: Archive): Agent => ({
@@ -24,6 +26,10 @@ export const agentOf = (archive: Archive): Agent => ({
   staging: new SpaceClaims(),
   repairing: new Set(),
   change: together((changes) => archive.volume.change(changes)),
+  changeRun: together(async (runs) => {
+    const failures = await archive.volume.change(runs.flat());
+    return runs.map(({ length }) => failures.splice(0, length));
+  }),
 });
 
 /** The same agent with the configuration that is in force now. */

@@ -17,23 +17,26 @@ import { FsError } from "../io/errors.ts";
 import type { InodeOpener, Located } from "./by_number.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";
-import type { Link, NewInode, ScratchFile } from "./volume.ts";
+import type { DirectoryEntry, Link, NewInode, ScratchFile } from "./volume.ts";
 
 const RENAME_NOREPLACE = 1;
 /** In struct linux_dirent64. */
 export const DIRENT_LENGTH = 16, DIRENT_NAME = 19;
+const DIRENT_TYPE = 18, DT_DIR = 4;
 
 export const isName = (name: string): boolean => !/^\.{0,2}$|[/\0]/.test(name);
 
 /** Batches of the entries of an open directory. Only a ScoutFS is sure to have exact numbers. */
-export async function* entriesOf(dir: Descriptor): AsyncGenerator<{ name: string; ino: number }[]> {
+export async function* entriesOf(dir: Descriptor): AsyncGenerator<DirectoryEntry[]> {
   const bytes = new Uint8Array(32768), v = new DataView(bytes.buffer);
   for (let end; (end = await dir.call("getdents64", dir.fd, bytes, bytes.length)) > 0;) {
     const entries = [];
     for (let at = 0; at < end; at += v.getUint16(at + DIRENT_LENGTH, true)) {
       const start = at + DIRENT_NAME;
       const name = textOfBytes(bytes.subarray(start, bytes.indexOf(0, start)));
-      if (isName(name)) entries.push({ name, ino: Number(v.getBigUint64(at, true)) });
+      const ino = Number(v.getBigUint64(at, true)),
+        isDirectory = bytes[at + DIRENT_TYPE] === DT_DIR;
+      if (isName(name)) entries.push({ name, ino, isDirectory });
     }
     if (entries.length > 0) yield entries;
   }
@@ -59,7 +62,7 @@ export class VolumeNames {
     return null;
   }
 
-  async *list(ino: number): AsyncGenerator<{ name: string; ino: number }[]> {
+  async *list(ino: number): AsyncGenerator<DirectoryEntry[]> {
     await using dir = await this.inodes.directory(ino, O_DIRECTORY | O_NOATIME);
     yield* entriesOf(dir.file);
   }

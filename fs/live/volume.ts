@@ -32,6 +32,12 @@ export interface Link {
   readonly name: string;
 }
 
+export interface DirectoryEntry {
+  readonly name: string;
+  readonly ino: number;
+  readonly isDirectory: boolean;
+}
+
 export interface InodeInfo {
   readonly ino: number;
   /** With the type. */
@@ -302,7 +308,7 @@ export interface Volume {
 
   // Names. None of these replaces one (EEXIST), or takes `.`, `..` or a slash (EINVAL).
   lookup(link: Link): Promise<number | null>;
-  list(dir: number): AsyncIterable<{ name: string; ino: number }[]>;
+  list(dir: number): AsyncIterable<DirectoryEntry[]>;
   create(link: Link, inode: NewInode): Promise<number>;
   /** Of a regular file. Its writes wait for space as any program's do. */
   openToWrite(link: Link): Promise<ScratchFile>;

@@ -97,7 +97,7 @@ const CASES: Record<string, (m: MountedVolume, v: TestVolume) => Promise<void>> 
       if (type !== L.S_IFREG) {
         assert.deepEqual(errnos(await m.change([{ ino, release: 0n }])), [E.EINVAL]);
       }
-      entries.push({ name: link.name, ino });
+      entries.push({ name: link.name, ino, isDirectory: type === L.S_IFDIR });
     }
     const { atime } = await describe(m, parent);
     assert.deepEqual(await collect(m.list(parent)), entries);

@@ -15,6 +15,9 @@ import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import { type Demand, spaceToHold } from "./limits.ts";
 import { NewList } from "./list.ts";
 import { rightsOf } from "../query/paths.ts";
+import { stampForStaging } from "../../stored/state/stamp.ts";
+import { PackPlaces } from "../../transfer/stage/by_place.ts";
+import { smallPieceOf } from "../../transfer/stage/run.ts";
 
 const BATCH = 1024;
 
@@ -33,6 +36,9 @@ export class Gathering {
   /** What is to be fetched. */
   readonly offline = { files: 0, bytes: 0 };
   readonly demand = { files: 0, offlineFiles: 0, space: 0 } satisfies Demand;
+  /** For each entry of the list, its place (`PackPlaces`) if a run can stage it, and otherwise NaN. */
+  readonly places: number[] = [];
+  readonly #packs = new PackPlaces();
   readonly #seen = new InodeSet();
   readonly #dirs: { ino: number; shown: string }[] = [];
 
@@ -70,8 +76,7 @@ export class Gathering {
   }
 
   async #addBatch(named: readonly Named[], areBelow: boolean): Promise<void> {
-    const { archive, demand } = this, files: InodeInfo[] = [];
-    archive.signal.throwIfAborted();
+    this.archive.signal.throwIfAborted();
     for (const { shown, found, isListed } of named) {
       const failure = found instanceof FsError ? found.message : this.#failureOf(found, isListed);
       if (found instanceof FsError || failure !== null) {
@@ -92,21 +97,25 @@ export class Gathering {
         bytes: size,
         wasOnline: offlineBlocks === 0,
       });
-      if (isNew) files.push(found);
+      if (isNew) this.#countLast(found);
     }
-    for (const info of files) {
-      const space = spaceToHold(info);
-      if (info.offlineBlocks > 0) demand.offlineFiles = ++this.offline.files;
-      this.offline.bytes += Math.min(info.size, info.offlineBlocks * SM_SIZE);
-      // It will fail by itself.
-      if (space > this.options.deviceBytes) continue;
-      demand.space += space;
-    }
-    await this.check(demand);
+    await this.check(this.demand);
+  }
+
+  /** `info` is of the last entry. */
+  #countLast(info: InodeInfo): void {
+    const { demand, offline, places } = this, stamp = stampForStaging(info);
+    const space = spaceToHold(info, stamp), piece = smallPieceOf({ info, stamp });
+    if (piece !== null) places[places.length - 1] = this.#packs.of(piece);
+    if (info.offlineBlocks > 0) demand.offlineFiles = ++offline.files;
+    offline.bytes += Math.min(info.size, info.offlineBlocks * SM_SIZE);
+    // A larger one will fail by itself.
+    if (space <= this.options.deviceBytes) demand.space += space;
   }
 
   #append(...[entry, failure]: Parameters<NewList["add"]>): void {
     this.list.add(entry, failure);
+    this.places.push(NaN);
     this.demand.files = ++this.asked.files;
     this.asked.bytes += entry.bytes;
   }

@@ -12,6 +12,7 @@ import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import type { Agent } from "../../transfer/agent.ts";
 import { surveyTrees, type Tell, unreadableOutcome } from "../../stored/copies/survey.ts";
 import { ROOT } from "../query/access.ts";
+import { tapesOf } from "../../base/media.ts";
 import type { Listed } from "../../transfer/stage/plan.ts";
 import { Stager } from "../../transfer/stage/stager.ts";
 import { Coverage } from "../../stored/state/pins.ts";
@@ -60,7 +61,7 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
     signal,
     tell: (outcome) => told(outcome),
     inTurn: (work) => work(),
-  });
+  }, agent.targets.values().some(tapesOf) ? [] : gathered.places);
   return {
     async round(tell) {
       told = tell;
@@ -84,9 +85,8 @@ function unrecorded(agent: Agent, stager: Stager, roots: readonly number[]): Sta
       const inos = roots, later: number[] = roots = [];
       return stager.plan.run({
         user: 0,
-        async stage(_, file, agent, copies) {
-          if (file instanceof FsError) return;
-          const outcome = await stager.stage(agent, file, copies, { user: 0 });
+        termsOf: () => ({}),
+        onOutcome(_, outcome) {
           if (outcome.result === "later") later.push(outcome.ino);
           tell(outcome);
         },

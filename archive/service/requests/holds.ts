@@ -23,10 +23,25 @@ function requeueing(info: InodeInfo, now: number) {
   return { ino: info.ino, set: losesAll ? [RELEASABLE.entry(now)] : [], remove };
 }
 
-/** `record` is the inode of the request's record. */
-export async function removeHolds(archive: Archive, record: number, inos: readonly number[]) {
+const firstDeferred = ({ clock }: Archive) => ({ seq: clock.now() + GRACE_MS + 1, ino: 0 });
+
+export const hasDeferred = async (archive: Archive): Promise<boolean> =>
+  (await RELEASABLE.head(archive.volume, FOREVER, firstDeferred(archive))).length > 0;
+
+/** `record` is the inode of the request's record. Only files that may be deferred have to be described. */
+export async function removeHolds(
+  archive: Archive,
+  record: number,
+  listed: readonly number[],
+  mayBeDeferred = true,
+): Promise<void> {
   const { volume, clock } = archive, name = holdName(record);
-  const infos = await describeReadable(volume, inos.filter((ino) => ino !== 0));
+  let inos = listed.filter((ino) => ino !== 0);
+  if (!mayBeDeferred) {
+    const failures = await volume.change(inos.map((ino) => ({ ino, remove: [name] })));
+    inos = inos.filter((_, i) => failures[i] !== null);
+  }
+  const infos = await describeReadable(volume, inos);
   const changes = infos.filter(({ xattrs }) => xattrs.has(name)).map((info) => {
     const change = requeueing(info, clock.now());
     return { ...change, remove: [...change.remove, name] };
@@ -45,7 +60,7 @@ export async function removeStrayHolds(archive: Archive, record: RequestRecord):
 
 /** It reads the deferred files only, and returns their number. */
 export async function requeueUnheld(archive: Archive): Promise<number> {
-  const { volume, clock, signal } = archive, from = { seq: clock.now() + GRACE_MS + 1, ino: 0 };
+  const { volume, clock, signal } = archive, from = firstDeferred(archive);
   let files = 0;
   for await (const entries of RELEASABLE.walk(volume, FOREVER, from)) {
     signal.throwIfAborted();

@@ -10,6 +10,7 @@ import { SM_SIZE } from "../../../format/constants.ts";
 import { E2BIG, EDQUOT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
+import type { Stamp } from "../../stored/state/stamp.ts";
 import { bytesLacking } from "../../transfer/stage/stage_file.ts";
 import type { Archive } from "../../stored/state/home.ts";
 
@@ -56,8 +57,8 @@ export async function usagesOf({ volume }: Archive, uid: number, own?: Demand): 
   return { ofUser, ofAll };
 }
 
-export const spaceToHold = (info: InodeInfo): number =>
-  info.onlineBlocks * SM_SIZE + bytesLacking(info);
+export const spaceToHold = (info: InodeInfo, stamp?: Stamp | null): number =>
+  info.onlineBlocks * SM_SIZE + bytesLacking(info, stamp);
 
 export interface ShareLimit {
   readonly bytes: number;

@@ -34,7 +34,7 @@ import {
   REQUESTS_FOLDER,
 } from "../../stored/state/requests.ts";
 import { Gathering, type Named } from "./gather.ts";
-import { removeHolds } from "./holds.ts";
+import { hasDeferred, removeHolds } from "./holds.ts";
 import {
   countRefusal,
   type Demand,
@@ -115,9 +115,9 @@ export async function gather(
   };
   const gathering = new Gathering(archive, viewer, { recursive, deviceBytes }, check);
   for await (const named of batches) await gathering.add(named);
-  const { list, asked, skipped, offline, demand } = gathering;
+  const { list, asked, skipped, offline, demand, places } = gathering;
   const checkAgain = () => check(demand, demand);
-  return { uid, keepMs, list, asked, skipped, offline, demand, checkAgain };
+  return { uid, keepMs, list, asked, skipped, offline, demand, places, checkAgain };
 }
 
 /** Ended requests stay in the list only while there is room for them. */
@@ -202,10 +202,11 @@ export async function clearRequest(archive: Archive, record: RequestRecord): Pro
   await changeAll(archive.volume, [{ ino, remove: [spaceTotal(head.uid)] }]);
   // Only the admission to a share holds files before the progress is written.
   const mayHold = progress !== undefined || head.hasShare;
+  const mayBeDeferred = mayHold && await hasDeferred(archive);
   for (let nr = 0; mayHold && nr < head.parts; nr++) {
     archive.signal.throwIfAborted();
     const part = await readPart(archive, record, nr).catch(nullFor(ENOENT));
-    await removeHolds(archive, ino, part?.entries.map(({ ino }) => ino) ?? []);
+    await removeHolds(archive, ino, part?.entries.map(({ ino }) => ino) ?? [], mayBeDeferred);
   }
   await changeAll(archive.volume, [{ ino, set: fieldsOf({ isCleared: true }) }]);
 }

@@ -2,6 +2,9 @@
  * Stages one request, in *rounds*. A round reads the whole list, holds each file, and gives the offline
  * ones to the plan. It counts anew from what it finds, so any process can take over at any moment.
  *
+ * A process that has just gathered the list itself knows where the small offline files are. Its first round
+ * gives those to the plan unseen, and each gets its hold in the change that stages it.
+ *
  * Invariant: a request is done only after a round in which each file had a note, or was online while it
  * was held.
  */
@@ -13,9 +16,14 @@ import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { together } from "../../base/together.ts";
 import { InodeSet } from "../../stored/catalog/inode_set.ts";
 import { type Agent, renewedAgent } from "../../transfer/agent.ts";
-import type { Copies } from "../../stored/copies/copies.ts";
-import { outcome, type Subject, survey, type Tell } from "../../stored/copies/survey.ts";
-import type { Listed } from "../../transfer/stage/plan.ts";
+import {
+  type Outcome,
+  outcome,
+  type Subject,
+  survey,
+  type Tell,
+} from "../../stored/copies/survey.ts";
+import type { Listed, Placed, Terms } from "../../transfer/stage/plan.ts";
 import { queueing } from "../../transfer/stage/queue.ts";
 import type { Stager } from "../../transfer/stage/stager.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
@@ -87,6 +95,8 @@ export class Serving {
   #written = "";
   /** Files that a round has had to leave to a later one. */
   readonly #waiting = new InodeSet();
+  /** The first round uses them up. */
+  readonly #places: ArrayIterator<number>;
   /** How long the last round took to read the list. */
   readMs = 0;
 
@@ -95,7 +105,10 @@ export class Serving {
     private readonly stager: Stager,
     private readonly record: RequestRecord,
     private readonly parties: Parties,
+    /** As `Gathering.places`. Only for a request that has an owner, since nobody can cancel its files. */
+    places: readonly number[] = [],
   ) {
+    this.#places = places.values();
     const { online, failed, failures } = new Tally(), startedAt = first.clock.now();
     this.#progress = record.progress ??
       { startedAt, completedAt: null, online, failed, failures, obstacle: null, expectedAt: null };
@@ -109,11 +122,16 @@ export class Serving {
   async run(): Promise<boolean> {
     await this.writeProgress();
     for (;;) {
-      const tally = new Tally(), { parties: { signal }, record: { head: { uid } } } = this;
-      await this.stager.plan.run(
-        { user: uid, signal, stage: (...turn) => this.#stage(tally, ...turn) },
-        this.#offlineFiles(tally),
-      );
+      const tally = new Tally(), { uid, keepMs } = this.record.head;
+      await this.stager.plan.run({
+        user: uid,
+        signal: this.parties.signal,
+        isHeld: keepMs > 0,
+        termsOf: (file) => this.#termsOf(file),
+        // The next round notes why the file is gone, or finds that it was cancelled.
+        onSkipped: () => tally.needsCheck = true,
+        onOutcome: (...ended) => this.#record(tally, ...ended),
+      }, this.#offlineFiles(tally));
       if (tally.later > 0) return await this.writeProgress().then(() => false);
       if (tally.needsCheck) continue;
       await this.writeProgress(this.first.clock.now());
@@ -151,7 +169,7 @@ export class Serving {
     return changes;
   });
 
-  async *#offlineFiles(tally: Tally): AsyncIterable<Listed[]> {
+  async *#offlineFiles(tally: Tally): AsyncIterable<(Listed | Placed)[]> {
     const { first, record, parties: { signal, inTurn } } = this, began = first.clock.now();
     for (let nr = 0; nr < record.head.parts; nr++) {
       yield await inTurn(async () => {
@@ -165,12 +183,14 @@ export class Serving {
   }
 
   /** Counts the files of a part, and holds them. Returns those to stage. */
-  async #look(tally: Tally, part: Part): Promise<Listed[]> {
+  async #look(tally: Tally, part: Part): Promise<(Listed | Placed)[]> {
     const agent = renewedAgent(this.first),
       { head, owner } = this.record,
       { entries, notes } = part;
     const isFirst = this.#tally === null, { tell } = this.parties;
-    const { files, unreadable } = await survey(agent, entries.filter((_, i) => !notes.has(i)));
+    const places = entries.map(() => this.#places.next().value ?? NaN);
+    const unplaced = entries.filter((_, i) => !notes.has(i) && isNaN(places[i]));
+    const { files, unreadable } = await survey(agent, unplaced);
     const found = new Map<number, Subject | FsError>(files.map((file) => [file.info.ino, file]));
     for (const { ino, error } of unreadable) found.set(ino, error);
     const unheld = files.map(({ info }) => info).filter(({ xattrs }) => !xattrs.has(this.#hold));
@@ -183,8 +203,13 @@ export class Serving {
     tally.needsCheck ||= unheld.some(({ offlineBlocks }) => offlineBlocks === 0);
 
     const isLate = owner === undefined && agent.clock.now() >= head.createdAt + MOST_STAGING_MS;
-    const offline: Listed[] = [], newNotes = new Map<number, Note>();
+    const offline: (Listed | Placed)[] = [], newNotes = new Map<number, Note>();
     entries.forEach((entry, i) => {
+      if (!isNaN(places[i])) {
+        offline.push({ ino: entry.ino, nr: part.first + i, place: places[i] });
+        tally.work.all += entry.bytes + FILE_BYTES;
+        return;
+      }
       const file = found.get(entry.ino) ?? errnoError(ENOENT), note = notes.get(i);
       if (note !== undefined) {
         tally.add(entry, note);
@@ -236,23 +261,20 @@ export class Serving {
     return failures;
   });
 
-  async #stage(tally: Tally, nr: number, file: Subject | FsError, agent: Agent, copies: Copies) {
-    // The next round notes why it is gone, or finds that it was cancelled.
-    if (file instanceof FsError || !file.info.xattrs.has(this.#hold)) {
-      return void (tally.needsCheck = true);
+  #termsOf({ info: { ino, xattrs, offlineBlocks } }: Subject): Terms | null {
+    const { uid } = this.record.head, hold = xattrs.get(this.#hold);
+    if (hold === undefined) {
+      if (this.record.owner !== undefined && offlineBlocks > 0) return { hold: this.#hold };
+      this.#waiting.add(ino);
+      return null;
     }
-    const { info } = file,
-      { ino } = info,
-      { uid } = this.record.head,
-      { signal, tell } = this.parties;
-    const hold = info.xattrs.get(this.#hold)!;
-    const payer = uid === 0 || hold.endsWith(PAID)
-      ? undefined
-      : { uid, notePaid: () => agent.change({ ino, set: [[this.#hold, hold + PAID]] }) };
-    const demand = { user: uid, signal, payer, isHeld: this.record.head.keepMs > 0 };
-    const staged = await this.stager.stage(agent, file, copies, demand);
-    const { result, reason } = staged;
-    tell(staged);
+    const notePaid = () => this.first.change({ ino, set: [[this.#hold, hold + PAID]] });
+    return uid === 0 || hold.endsWith(PAID) ? {} : { payer: { uid, notePaid } };
+  }
+
+  async #record(tally: Tally, { file: { info }, nr }: Listed, staged: Outcome, agent: Agent) {
+    const { ino, result, reason } = staged;
+    this.parties.tell(staged);
     if (result === "later") {
       tally.later++;
       tally.obstacle ??= reason!.slice(0, SHOWN_CHARS);

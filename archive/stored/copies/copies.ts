@@ -8,7 +8,6 @@ import { type Copy, type PackRecord, PackRecords } from "../state/pack_records.t
 import type { Stamp } from "../state/stamp.ts";
 import { Editions } from "./editions.ts";
 import type { CopyLocation } from "./listing.ts";
-import { SharedReads } from "./shared_reads.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 
 /** What decides whether a file needs a copy. */
@@ -24,7 +23,6 @@ export class Copies {
   /** Of all configured targets. */
   readonly names: readonly string[];
   readonly editions: Editions;
-  readonly sharedReads = new SharedReads();
 
   /** `ids`: of the targets that this volume has labelled. Of two names for one place, only the first has it. */
   private constructor(readonly archive: Archive, readonly ids: ReadonlyMap<string, string>) {

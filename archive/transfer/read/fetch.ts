@@ -9,6 +9,8 @@
  * - Copies that are bad in different chunks give a whole piece.
  */
 
+import { EIO } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
 import type { Range } from "../../../fs/live/volume.ts";
 import type { ReadingEnv } from "../../base/env.ts";
 import { DamageError, damageFrom, TargetError } from "../../base/errors.ts";
@@ -46,6 +48,16 @@ export type Via = <T>(
   span: Range,
   read: () => Promise<T>,
 ) => Promise<T>;
+
+/** The next copy to try needs a cartridge or a thaw, which this work is not worth. */
+export class NotAtHandError extends FsError {
+  constructor() {
+    super(EIO, "it is on tape or in cold storage");
+  }
+}
+
+export const atHandOnly = (via: Via): Via => (target, ...rest) =>
+  isAtHand(target) ? via(target, ...rest) : Promise.reject(new NotAtHandError());
 
 /** Reads from one copy, which may be of another pack. */
 export type ReadCopy<T> = (found: PieceCopy) => Promise<T>;

@@ -9,7 +9,7 @@ import { KeptIndex } from "../../stored/index/open.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { findSources } from "../../stored/state/sources.ts";
 import { packTag, stampedPieces } from "../../stored/state/stamp.ts";
-import { Fetcher, type KnownCopies, type Through, type Via } from "./fetch.ts";
+import { Fetcher, type KnownCopies, type Via } from "./fetch.ts";
 
 /** A reader waits for so many segments and points to be indexed. */
 const MOST_STEPS = 500;
@@ -59,13 +59,5 @@ export function fetcherOf(
       ...stampedPieces(info.xattrs).map(({ piece }) => piece),
     ],
   };
-  const through: Through = async (found, read) =>
-    await read({ ...found, source: await copies.sharedReads.sourceOf(found.piece, found) });
-  return new Fetcher(archive, known, info.ino, via, through);
-}
-
-/** Lets files that are about to be staged share requests. */
-export function expectReadsOf({ sharedReads }: Copies, files: readonly Subject[]): void {
-  const offline = files.filter(({ info }) => info.offlineBlocks > 0);
-  sharedReads.expect(offline.flatMap(({ stamp }) => stamp?.pieces ?? []));
+  return new Fetcher(archive, known, info.ino, via);
 }

@@ -3,6 +3,7 @@
 import { EDQUOT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
+import type { Policy, Verdict } from "../../base/policy/policy.ts";
 
 /** A `grep -r` can be refused a million files. One line for a user in this time says enough. */
 const QUIET_MS = 60_000;
@@ -31,3 +32,7 @@ export class RefusalLog {
     monitor.log(`warning: ${what()} for user ${user}: ${message}`);
   }
 }
+
+/** Whether a rule may have something to say about staging a file, and we do not know which. */
+export const lacksStagingRule = ({ rules }: Policy, verdict: Verdict | null): boolean =>
+  verdict === null && rules.some((rule) => (rule.stage ?? rule.stagePerDay) !== undefined);

@@ -46,7 +46,7 @@ const readersRoom = ({ policy: { release, requests } }: Agent, total: number): n
   Math.min(stagingReserve(release.above, total), (1 - requests.total) * total);
 
 /** What is not used of it goes back to the budget. */
-function claim({ staging }: Agent, ino: number, bytes: number): Room {
+function claim({ staging }: Agent, ino: number | null, bytes: number): Room {
   const { promise: ended, resolve } = Promise.withResolvers<void>();
   const room = {
     ino,
@@ -133,11 +133,11 @@ async function bytesWithoutBlocks({ volume }: Agent, ino: number): Promise<numbe
 
 /**
  * Room for all that a file lacks. Where other files of this process are in the way, it waits for them,
- * and then asks `bytesNow`. Throws `NoRoomError`.
+ * and then asks `bytesNow`. Throws `NoRoomError`. `ino` is null for a run of files.
  */
 export async function roomFor(
   agent: Agent,
-  ino: number,
+  ino: number | null,
   bytes: number,
   bytesNow: () => Promise<number>,
   isHeld = false,
@@ -154,7 +154,7 @@ export async function roomFor(
     const refusal = await makeRoom(agent, bytes, isHeld).finally(() => staging.making = null);
     if (refusal === null) return claim(agent, ino, bytes);
     // Only now, since a large piece without a table needs room for its scratch file in any case.
-    const unreserved = await bytesWithoutBlocks(agent, ino);
+    const unreserved = ino === null ? bytes : await bytesWithoutBlocks(agent, ino);
     if (unreserved < bytes) {
       bytes = unreserved;
       return await inTurn();
@@ -185,7 +185,7 @@ export async function roomToHold(agent: Agent, enough: number): Promise<number> 
 }
 
 /** Room that is known to be free, for which nothing is released. Null if there is none. */
-export const spareRoomFor = (agent: Agent, ino: number, bytes: number): Room | null =>
+export const spareRoomFor = (agent: Agent, ino: number | null, bytes: number): Room | null =>
   bytes <= Math.max(0, agent.staging.budget) ? claim(agent, ino, bytes) : null;
 
 /** After ENOSPC: writers or other nodes have taken the room that was made. */

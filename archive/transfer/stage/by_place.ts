@@ -5,6 +5,29 @@
  * what lives in it before it is collected.
  */
 
+import type { Piece } from "../../stored/pack/manifest.ts";
+
+/** Places within a pack are told apart in blocks of tar, of which the largest pack has fewer. */
+const BLOCK_BYTES = 512, PACK_BLOCKS = 2 ** 24;
+/** The files of so many packs can be mixed in a list, and still come together in runs. */
+const MOST_NUMBERED_PACKS = 65_536;
+
+/** Of the byte `at` in the pack with that number. */
+export const placeIn = (pack: number, at: number): number => pack * PACK_BLOCKS + at / BLOCK_BYTES;
+
+/** Numbers the packs as they first appear in a list, so that its files keep about their order. */
+export class PackPlaces {
+  readonly #numbers = new Map<string, number>();
+  #last = 0;
+
+  of({ pack, at }: Piece): number {
+    const numbers = this.#numbers;
+    if (numbers.size === MOST_NUMBERED_PACKS) numbers.clear();
+    if (!numbers.has(pack)) numbers.set(pack, ++this.#last);
+    return placeIn(numbers.get(pack)!, at);
+  }
+}
+
 /** Of each file: its inode, its number in its list, and its place. */
 const FIELDS = 3;
 

@@ -1,101 +1,138 @@
 /**
  * Guesses which files a user's programs will read next, from those that they have waited for.
  *
- * A *scan* is one user going through one directory, in the order of its listing as `tar` and `find` do,
- * or by name as a shell's `*` does. Each step forward doubles the number of files that are fetched
- * ahead, and any other step ends that. So a program that reads files at random gets few or none.
+ * A *scan* is one user going through a directory or a tree (tree_order.ts). Its *window* is the number of
+ * entries that may be fetched ahead. The window grows by each entry that the user passes, and any other
+ * step closes it. So a program that reads files at random gets few or none.
+ *
+ * Invariant: a scan stays in one directory until its user has left that, and then in the smallest tree
+ * that has all files which the user has waited for. So nothing beside a `tar`'s tree is fetched.
  */
 
-import type { InodeInfo, Volume } from "../../../fs/live/volume.ts";
 import type { WallClock } from "../../base/env.ts";
+import type { Entry, EntryOrder, TreeOrder } from "./tree_order.ts";
 
-const FILES_AHEAD = { least: 16, most: 256 };
-/** A step may pass over so many entries that nobody waited for, beside those that were fetched. */
+/** `inherited`: the most for a directory that the user has come to in an unknown order. */
+const WINDOW = { least: 16, inherited: 128, most: 4096 };
+/** A step may pass over so many entries that nobody waited for, beside those of the window. */
 const MAX_SKIPPED = 8;
-/** A scan that has had no waiter for so long is forgotten, and so is its listing. */
+/** A scan that has had no waiter for so long is forgotten. */
 const IDLE_MS = 60_000;
-/** These two bound the memory, and the work for one waiter. */
-const MAX_ENTRIES = 100_000;
 const MAX_SCANS = 64;
 
-interface Scan {
-  readonly user: number;
-  at: number;
-  /** The file that was waited for last. */
-  ino: number | null;
-  filesAhead: number;
-  /** Which of `orders` the user follows. */
-  order: number;
-  /** In that order, the files before this index were proposed already. */
-  proposedTo: number;
-  /** The directory's inodes as they are listed, and by name. */
-  orders?: Promise<number[][]>;
-}
+export class Scan {
+  at = 0;
+  /** The bytes of each of the next entries, as far as those were taken to be fetched. */
+  readonly taken: number[] = [];
+  /** Directories that the user does not seem to get into. */
+  readonly closed = new Set<number>();
+  readonly #next: Entry[] = [];
+  #passed: Entry[] = [];
 
-export class Neighbours {
-  /** By user and directory, the latest last. */
-  readonly #scans = new Map<string, Scan>();
+  /** `last`: the file that was waited for last. `rest` follows it. */
+  constructor(
+    readonly user: number,
+    public last: Entry,
+    public window: number,
+    readonly order: EntryOrder,
+    private readonly rest: AsyncIterator<Entry>,
+  ) {}
 
-  constructor(private readonly volume: Volume, private readonly clock: WallClock) {}
-
-  /** Notes that `user` waits for a file. Returns the inodes to fetch ahead, the nearest first. */
-  async after(user: number, { ino, links: [link] }: InodeInfo): Promise<number[]> {
-    if (link === undefined) return [];
-    const scan = this.#scanOf(user, link.parent), before = scan.ino;
-    scan.ino = ino;
-    if (before === ino || (before === null && scan.filesAhead === 0)) return [];
-    const orders = await (scan.orders ??= this.#list(link.parent));
-    if (before !== null) step(scan, orders.map((all) => distance(all, before, ino)));
-    const next = orders[scan.order].indexOf(ino) + 1;
-    if (next === 0) return [];
-    const from = Math.max(next, scan.proposedTo);
-    scan.proposedTo = Math.max(from, next + scan.filesAhead);
-    return orders[scan.order].slice(from, scan.proposedTo);
+  /** Up to `count` entries of the window that were not taken yet. */
+  async untaken(count: number): Promise<Entry[]> {
+    const from = this.taken.length, end = Math.min(from + count, this.window);
+    while (this.#next.length < end && await this.#readOn());
+    return this.#next.slice(from, end);
   }
 
-  /** A new scan goes on at half the pace of the user's last one, as a walk through a tree does. */
-  #scanOf(user: number, dir: number): Scan {
-    const scans = this.#scans, key = `${user} ${dir}`, now = this.clock.now();
-    for (const [other, { at }] of scans) if (Math.abs(now - at) > IDLE_MS) scans.delete(other);
-    const last = [...scans.values()].findLast((scan) => scan.user === user);
-    const { filesAhead = 0, order = 0 } = last ?? {};
-    const scan = scans.get(key) ??
-      { user, at: now, ino: null, filesAhead: filesAhead >> 1, order, proposedTo: 0 };
+  async #readOn(): Promise<boolean> {
+    const { done, value } = await this.rest.next();
+    return !done && this.#next.push(value) > 0;
+  }
+
+  /** Programs that read several files at once come to them a little out of order. */
+  hasPassed(ino: number): boolean {
+    return ino === this.last.ino || this.#passed.some((entry) => entry.ino === ino);
+  }
+
+  /** The number of steps to the file. Infinity if that is no step forward. */
+  async distanceTo(ino: number): Promise<number> {
+    const next = this.#next, reach = this.window + Math.max(MAX_SKIPPED, this.window / 4);
+    for (let i = 0; i < reach && (i < next.length || await this.#readOn()); i++) {
+      if (next[i].ino === ino) return i + 1;
+    }
+    return Infinity;
+  }
+
+  advance(steps: number): this {
+    this.window = Math.min(Math.max(this.window + steps, WINDOW.least), WINDOW.most);
+    this.#passed = this.#passed.concat(this.#next.splice(0, steps)).slice(-this.window);
+    this.last = this.#passed.at(-1)!;
+    this.taken.splice(0, steps);
+    return this;
+  }
+}
+
+/** One call at a time. */
+export class Neighbours {
+  /** The latest first. */
+  #scans: Scan[] = [];
+
+  constructor(private readonly tree: TreeOrder, private readonly clock: WallClock) {}
+
+  /** Notes that `user` waits for a file. */
+  async scanAt(user: number, file: Entry): Promise<Scan> {
+    const now = this.clock.now();
+    const all = this.#scans.filter(({ at }) => Math.abs(now - at) <= IDLE_MS);
+    const own = all.filter((scan) => scan.user === user);
+    const beside = own.find(({ last }) => last.parent === file.parent);
+    const expecting = await expectingScan(own, file.ino);
+    const scan = expecting ?? await this.#newScan(user, file, beside ?? own.at(0));
     scan.at = now;
-    scans.delete(key);
-    scans.set(key, scan);
-    if (scans.size > MAX_SCANS) scans.delete(scans.keys().next().value!);
+    const others = all.filter((other) => other !== (expecting ?? beside));
+    this.#scans = [scan, ...others].slice(0, MAX_SCANS);
     return scan;
   }
 
-  async #list(dir: number): Promise<number[][]> {
-    const entries: { name: string; ino: number }[] = [];
-    for await (const batch of this.volume.list(dir)) {
-      for (const entry of batch) entries.push(entry);
-      if (entries.length >= MAX_ENTRIES) break;
+  async #newScan(user: number, file: Entry, before: Scan | undefined): Promise<Scan> {
+    const turned = before && await this.#turned(before, file);
+    if (turned) return turned;
+    const { window = 0, order = "asListed", last } = before ?? {};
+    const inherited = last?.parent === file.parent ? 0 : Math.min(window >> 1, WINDOW.inherited);
+    return new Scan(user, file, inherited, order, this.tree.inDirectory(file, order));
+  }
+
+  /** The scan in another order or through a larger tree, if the file is a step forward in that. */
+  async #turned({ user, last, window, order }: Scan, file: Entry): Promise<Scan | null> {
+    const isBeside = last.parent === file.parent;
+    if (!isBeside && window === 0) return null;
+    const path = isBeside ? null : await this.#pathToCommonTop(last.parent, file.parent);
+    let best: Scan | null = null, shortest = Infinity;
+    for (const tried of new Set<EntryOrder>([order, "asListed", "byName"])) {
+      const rest = path
+        ? this.tree.inTree(last.ino, path, tried)
+        : this.tree.inDirectory(last, tried);
+      const scan = new Scan(user, last, window, tried, rest),
+        steps = await scan.distanceTo(file.ino);
+      if (steps < shortest) [best, shortest] = [scan, steps];
+      // In a tree, the program is likely to keep its order, and trying the other one costs listings.
+      if (best && path) break;
     }
-    const byName = entries.toSorted((a, b) => a.name < b.name ? -1 : 1);
-    return [entries, byName].map((all) => all.map(({ ino }) => ino));
+    return best && best.advance(shortest);
+  }
+
+  async #pathToCommonTop(from: number, to: number): Promise<number[]> {
+    const path = await this.tree.pathUpFrom(from), other = await this.tree.pathUpFrom(to);
+    return path.slice(0, path.findIndex((dir) => other.includes(dir)) + 1);
   }
 }
 
-/** How many entries `to` lies behind `from`. Infinity if either is not listed. */
-function distance(all: readonly number[], from: number, to: number): number {
-  const [a, b] = [all.indexOf(from), all.indexOf(to)];
-  return a < 0 || b < 0 ? Infinity : b - a;
-}
-
-/** `distances`: of the step, in each order. */
-function step(scan: Scan, distances: readonly number[]): void {
-  const reach = scan.filesAhead + MAX_SKIPPED;
-  const shortest = Math.min(...distances.filter((length) => length > 0));
-  if (shortest > reach) {
-    // Programs that read several files at once come to them a little out of order.
-    if (Math.abs(distances[scan.order]) > scan.filesAhead) scan.filesAhead = scan.proposedTo = 0;
-    return;
+/** Advances the scan that has foreseen the file, if there is one. */
+async function expectingScan(scans: readonly Scan[], ino: number): Promise<Scan | undefined> {
+  for (const scan of scans) {
+    if (scan.hasPassed(ino)) return scan;
+    const steps = scan.window === 0 ? Infinity : await scan.distanceTo(ino);
+    if (steps < Infinity) return scan.advance(steps);
   }
-  if (distances[scan.order] !== shortest) {
-    [scan.order, scan.proposedTo] = [distances.indexOf(shortest), 0];
-  }
-  scan.filesAhead = Math.min(Math.max(2 * scan.filesAhead, FILES_AHEAD.least), FILES_AHEAD.most);
+  return undefined;
 }

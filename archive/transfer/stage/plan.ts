@@ -1,35 +1,57 @@
 /**
  * Stages long lists of files in bounded memory, and loads each cartridge once. A list is read to its end
  * first, and of each file only its number and its place are kept. Then the files of a cartridge go to the
- * scheduler front to back, a window at a time.
+ * scheduler front to back, a window at a time. Those of directories and buckets go in runs (run.ts).
  *
  * Invariants:
  * - What one user wants of one cartridge is one group, however many lists she has given.
  * - Users take turns at having a group under way, and no list from disks waits for one from tape.
  */
 
-import { ENOENT } from "../../../format/errno.ts";
-import { errnoError, FsError } from "../../../fs/io/errors.ts";
 import { FairSlots } from "../../base/fair_slots.ts";
 import { type Agent, renewedAgent } from "../agent.ts";
 import { Copies } from "../../stored/copies/copies.ts";
-import { type Subject, survey } from "../../stored/copies/survey.ts";
-import { expectReadsOf } from "../read/recorded.ts";
+import { type Outcome, type Subject, survey } from "../../stored/copies/survey.ts";
 import { tapePlaces } from "../read/tape_order.ts";
-import { FilesByPlace } from "./by_place.ts";
+import { FilesByPlace, PackPlaces, placeIn } from "./by_place.ts";
+import { RUN_FILES, runsOf } from "./run.ts";
 
 /** Files of a group begin so many at a time, while no more than that are under way. */
-const BATCH = 512;
+const BATCH = RUN_FILES;
 const TAPE_GROUPS_AT_ONCE = 16, OTHER_GROUPS_AT_ONCE = 4;
 /** A longer list is staged in sections, and loads its cartridges once for each. */
 const MOST_PLANNED = 2_000_000;
-/** Places within a pack are told apart in blocks of tar, of which the largest pack has fewer. */
-const BLOCK_BYTES = 512, PACK_BLOCKS = 2 ** 24;
 
 /** A file of a list. `nr` is whatever tells the list's owner which one is meant. */
 export interface Listed {
   readonly file: Subject;
   readonly nr: number;
+}
+
+/** A file that is on no tape, and whose place the list's owner has from `PackPlaces`. */
+export interface Placed extends Pick<Listed, "nr"> {
+  readonly ino: number;
+  readonly place: number;
+}
+
+/** Who is charged for a file under `stage_per_day`. */
+export interface Payer {
+  readonly uid: number;
+  /** Records that the file is paid for, so that neither a later try nor another agent charges again. */
+  notePaid(): Promise<unknown>;
+}
+
+/** What holds for one file of a list. */
+export interface Terms {
+  readonly payer?: Payer | undefined;
+  /** Nobody would ask for it again, so it waits for the room that a failing target withholds. */
+  readonly isPinned?: boolean;
+  /** The name of a hold that it lacks, and must have by the time that it is online. */
+  readonly hold?: string;
+}
+
+export interface Wanted extends Terms {
+  readonly file: Subject;
 }
 
 /** What is done with the files of one list. */
@@ -38,9 +60,23 @@ export interface Order {
   readonly user: number | null;
   /** No further file is begun after it has aborted. */
   readonly signal?: AbortSignal;
-  /** Gets the file as it is when its turn has come; ENOENT if it is gone. */
-  stage(nr: number, file: Subject | FsError, agent: Agent, copies: Copies): Promise<void>;
+  /** Its request goes on holding the files. Nobody would ask again, so they wait for room that may come. */
+  readonly isHeld?: boolean;
+  /** Gets the file as it is when its turn has come. Null if it is not wanted any more. */
+  termsOf(file: Subject): Terms | null;
+  /** Called for each file that is gone, unreadable or not wanted any more. */
+  onSkipped?(): void;
+  /** Called for each of the others. */
+  onOutcome(listed: Listed, outcome: Outcome, agent: Agent): Promise<void> | void;
 }
+
+/** Each file of the run ends by itself, so that one which waits for a cartridge holds up no other. */
+export type StageRun = (
+  agent: Agent,
+  run: readonly Wanted[],
+  copies: Copies,
+  order: Order,
+) => Promise<Outcome>[];
 
 /** A section of a list, until all of it has ended. */
 class Section {
@@ -55,11 +91,15 @@ class Section {
     return this.#thrown !== null || this.order.signal?.aborted === true;
   }
 
-  async run(work: () => Promise<void>): Promise<void> {
-    this.waiting--;
-    this.#underWay++;
-    await work().catch((error: unknown) => void (this.#thrown ??= { error }));
-    this.#underWay--;
+  begin(files: number): void {
+    this.waiting -= files;
+    this.#underWay += files;
+  }
+
+  readonly fail = (error: unknown): void => void (this.#thrown ??= { error });
+
+  end(files: number): void {
+    this.#underWay -= files;
     this.#endIfOver();
   }
 
@@ -81,23 +121,18 @@ class Section {
 class Group extends FilesByPlace<Section> {
   /** Tells whoever works on the group of a change. */
   wake = () => {};
+  underWay = 0;
+
+  constructor(readonly isOnTape: boolean) {
+    super();
+  }
 }
 
 /** The files of a batch, as they are now. */
 interface Looked {
   readonly agent: Agent;
   readonly copies: Copies;
-  readonly found: ReadonlyMap<number, Subject | FsError>;
-}
-
-/** So that neighbours in a pack can share a request. Packs keep their order, which may be a tape's. */
-function inPackOrder<T extends { ino: number }>(batch: readonly T[], { found }: Looked): T[] {
-  const pieceOf = ({ ino }: T) => {
-    const file = found.get(ino);
-    return file instanceof FsError ? undefined : file?.stamp?.pieces[0];
-  };
-  return [...Map.groupBy(batch, (one) => pieceOf(one)?.pack).values()]
-    .flatMap((ofPack) => ofPack.sort((a, b) => (pieceOf(a)?.at ?? 0) - (pieceOf(b)?.at ?? 0)));
+  readonly found: ReadonlyMap<number, Subject>;
 }
 
 export class Plan {
@@ -106,24 +141,25 @@ export class Plan {
   readonly #tapeSlots = new FairSlots(TAPE_GROUPS_AT_ONCE);
   readonly #otherSlots = new FairSlots(OTHER_GROUPS_AT_ONCE);
 
-  constructor(private readonly first: Agent) {}
+  constructor(private readonly first: Agent, private readonly stage: StageRun) {}
 
   /** Ends when no file of the list is under way any more, also if it throws. */
-  async run(order: Order, list: AsyncIterable<readonly Listed[]>): Promise<void> {
+  async run(order: Order, list: AsyncIterable<readonly (Listed | Placed)[]>): Promise<void> {
     let section = new Section(order), groups = new Map<string | null, Group>();
+    const packs = new PackPlaces();
+    const add = (cartridge: string | null, ino: number, nr: number, place: number) => {
+      if (!groups.has(cartridge)) groups.set(cartridge, new Group(cartridge !== null));
+      groups.get(cartridge)!.add(ino, nr, place, section);
+    };
     for await (const batch of list) {
-      const agent = renewedAgent(this.first);
-      const places = await tapePlaces(agent, batch.map(({ file }) => file));
-      batch.forEach(({ file, nr }, i) => {
-        const { cartridge = null, file: pack = 0, at = 0 } = places[i] ?? {};
-        if (!groups.has(cartridge)) groups.set(cartridge, new Group());
-        groups.get(cartridge)!.add(
-          file.info.ino,
-          nr,
-          pack * PACK_BLOCKS + at / BLOCK_BYTES,
-          section,
-        );
+      const described = batch.filter((one) => "file" in one);
+      const onTape = await tapePlaces(renewedAgent(this.first), described.map(({ file }) => file));
+      described.forEach(({ file: { info: { ino }, stamp }, nr }, i) => {
+        const place = onTape[i];
+        if (place) add(place.cartridge, ino, nr, placeIn(place.file, place.at));
+        else add(null, ino, nr, stamp ? packs.of(stamp.pieces[0]) : 0);
       });
+      for (const one of batch) if ("place" in one) add(null, one.ino, one.nr, one.place);
       if ((section.waiting += batch.length) < MOST_PLANNED) continue;
       await this.#runSection(section, groups);
       [section, groups] = [new Section(order), new Map()];
@@ -154,39 +190,59 @@ export class Plan {
 
   /** It never throws: each failure goes to the list whose file has met it. */
   async #work(group: Group, onEnd = () => {}): Promise<void> {
-    let underWay = 0;
-    while (underWay > 0 || !group.isEmpty) {
-      if (group.isEmpty || underWay > BATCH) {
+    while (group.underWay > 0 || !group.isEmpty) {
+      if (group.isEmpty || group.underWay > BATCH) {
         await new Promise<void>((wake) => group.wake = wake);
         continue;
       }
       const batch = group.take(BATCH).filter(({ owner }) => !owner.isStopped);
       if (batch.length === 0) continue;
-      const turns = batch.map((one) => ({ ...one, turn: Promise.withResolvers<Looked>() }));
-      this.#look(batch).then(
-        (looked) => inPackOrder(turns, looked).forEach(({ turn }) => turn.resolve(looked)),
-        (e: unknown) => turns.forEach(({ turn }) => turn.reject(e)),
-      );
-      underWay += batch.length;
-      for (const { ino, nr, owner: section, turn } of turns) {
-        void section.run(async () => {
-          const { agent, copies, found } = await turn.promise;
-          await section.order.stage(nr, found.get(ino) ?? errnoError(ENOENT), agent, copies);
-        }).then(() => {
-          underWay--;
-          group.wake();
-        });
+      const looking = this.#look(batch);
+      for (const [section, files] of Map.groupBy(batch, ({ owner }) => owner)) {
+        void this.#begin(group, section, files, looking);
       }
     }
     onEnd();
   }
 
   async #look(batch: readonly { ino: number }[]): Promise<Looked> {
-    const agent = renewedAgent(this.first), { files, unreadable } = await survey(agent, batch);
-    const found = new Map<number, Subject | FsError>(files.map((file) => [file.info.ino, file]));
-    for (const { ino, error } of unreadable) found.set(ino, error);
-    const copies = await Copies.of(agent);
-    expectReadsOf(copies, files);
-    return { agent, found, copies };
+    const agent = renewedAgent(this.first), { files } = await survey(agent, batch);
+    const found = new Map(files.map((file) => [file.info.ino, file]));
+    return { agent, found, copies: await Copies.of(agent) };
+  }
+
+  async #begin(
+    group: Group,
+    section: Section,
+    files: readonly { ino: number; nr: number }[],
+    looking: Promise<Looked>,
+  ): Promise<void> {
+    const { order } = section;
+    const end = (count: number) => {
+      section.end(count);
+      group.underWay -= count;
+      group.wake();
+    };
+    let unbegun = files.length;
+    section.begin(files.length);
+    group.underWay += files.length;
+    try {
+      const { agent, found, copies } = await looking, wanted: (Listed & Wanted)[] = [];
+      for (const { ino, nr } of files) {
+        const file = found.get(ino), terms = file && order.termsOf(file);
+        if (terms) wanted.push({ file, nr, ...terms });
+        else order.onSkipped?.();
+      }
+      for (const run of group.isOnTape ? wanted.map((one) => [one]) : runsOf(wanted)) {
+        this.stage(agent, run, copies, order).forEach((staging, i) =>
+          staging.then((outcome) => order.onOutcome(run[i], outcome, agent))
+            .catch(section.fail).then(() => end(1))
+        );
+        unbegun -= run.length;
+      }
+    } catch (e) {
+      section.fail(e);
+    }
+    end(unbegun);
   }
 }

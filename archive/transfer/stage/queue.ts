@@ -7,15 +7,13 @@
 
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { ENOENT } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
 import { type Agent, renewedAgent } from "../agent.ts";
-import type { Copies } from "../../stored/copies/copies.ts";
-import { type Subject, survey } from "../../stored/copies/survey.ts";
+import { type Outcome, survey } from "../../stored/copies/survey.ts";
 import { describePresent } from "../../stored/state/inodes.ts";
 import { HELD, TO_STAGE } from "../../stored/state/queues.ts";
 import { answerToGateway, isAskedByGateway, STAGE_FAILED } from "../../stored/state/sam_flags.ts";
-import type { Listed } from "./plan.ts";
+import type { Listed, Order, Terms } from "./plan.ts";
 import type { Stager } from "./stager.ts";
 import { MAX_PAUSE_MS } from "./waits.ts";
 
@@ -45,10 +43,13 @@ export class StageQueue implements AsyncDisposable {
   async take(): Promise<void> {
     this.#throwFailure();
     const listed = Promise.withResolvers<void>(), inos: number[] = [];
-    const stage = (_: number, file: Subject | FsError, agent: Agent, copies: Copies) =>
-      file instanceof FsError ? Promise.resolve() : this.#stage(file, agent, copies);
-    const run: Promise<void> = this.stager.plan
-      .run({ user: null, signal: this.first.signal, stage }, this.#due(inos, listed.resolve))
+    const order: Order = {
+      user: null,
+      signal: this.first.signal,
+      termsOf: ({ info }) => TO_STAGE.has(info) ? this.#termsOf(info) : null,
+      onOutcome: ({ file }, outcome, agent) => this.#record(agent, file.info, outcome),
+    };
+    const run: Promise<void> = this.stager.plan.run(order, this.#due(inos, listed.resolve))
       .catch((e: unknown) => void this.#thrown.push(e))
       .finally(() => {
         for (const ino of inos) this.#taken.delete(ino);
@@ -80,22 +81,25 @@ export class StageQueue implements AsyncDisposable {
     onEnd();
   }
 
-  async #stage(file: Subject, agent: Agent, copies: Copies): Promise<void> {
-    const { info } = file, { ino, uid } = info;
-    if (!TO_STAGE.has(info)) return;
-    const change = async (one: InodeChange) => {
-      const failure = await agent.change(one);
-      if (failure && failure.errno !== ENOENT) throw failure;
+  async #change(one: InodeChange): Promise<void> {
+    const failure = await this.first.change(one);
+    if (failure && failure.errno !== ENOENT) throw failure;
+  }
+
+  #termsOf(info: InodeInfo): Terms {
+    const { ino, uid } = info, notePaid = () => this.#change({ ino, remove: [UNPAID] });
+    return {
+      payer: info.xattrs.has(UNPAID) ? { uid, notePaid } : undefined,
+      isPinned: HELD.has(info),
     };
-    const payer = info.xattrs.has(UNPAID)
-      ? { uid, notePaid: () => change({ ino, remove: [UNPAID] }) }
-      : undefined;
-    const demand = { user: null, signal: this.first.signal, payer, isPinned: HELD.has(info) };
-    const outcome = await this.stager.stage(agent, file, copies, demand);
+  }
+
+  async #record(agent: Agent, info: InodeInfo, outcome: Outcome): Promise<void> {
+    const { ino } = info;
     if (outcome.result === "later") {
       const entry = TO_STAGE.entry(agent.clock.now() + MAX_PAUSE_MS);
       const remove = TO_STAGE.entriesOf(info).filter((name) => name !== entry[0]);
-      return await change({ ino, set: [entry], remove });
+      return await this.#change({ ino, set: [entry], remove });
     }
     const hasFailed = outcome.result === "failed" || outcome.result === "excluded";
     if (hasFailed) agent.monitor.logFailure("stage", outcome);
@@ -104,7 +108,7 @@ export class StageQueue implements AsyncDisposable {
     const set = now && isAskedByGateway(now)
       ? [answerToGateway(now, hasFailed ? STAGE_FAILED : 0n)]
       : [];
-    await change({ ino, set, remove: queueNames(info) });
+    await this.#change({ ino, set, remove: queueNames(info) });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -12,7 +12,6 @@ import { errnoOf, FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type {
   FileVersion,
-  InodeChange,
   InodeInfo,
   Range,
   ScratchFile,
@@ -27,13 +26,14 @@ import { isDamaged, unmarkingDamaged } from "../../stored/state/damage.ts";
 import { changeAll, describeOne } from "../../stored/state/inodes.ts";
 import { type Origin, originOf } from "../../stored/state/origin.ts";
 import { DAMAGED, RELEASABLE } from "../../stored/state/queues.ts";
-import { type Stamp, stampForStaging } from "../../stored/state/stamp.ts";
+import { type Stamp, stampForStaging, trustedStamp } from "../../stored/state/stamp.ts";
 import { readChunks } from "../read/chunk_reader.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import type { Fetcher, Via } from "../read/fetch.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { makeRoomAgain, type Room, roomFor } from "../space/room.ts";
+import { smallPieceOf, stageRun } from "./run.ts";
 import { copyFirst, stageImported } from "./stage_imported.ts";
 import type { Subject } from "../../stored/copies/survey.ts";
 import { inTapeOrder, rotated } from "../read/tape_order.ts";
@@ -42,7 +42,6 @@ import { GRACE_MS } from "../space/release.ts";
 import type { Fetched } from "../read/piece.ts";
 
 export const IN_MEMORY_BYTES = 4 << 20;
-const ONE_CALL_BYTES = 256 << 10;
 const TRIES = 4;
 const ZEROS = new Uint8Array(1 << 20);
 
@@ -101,7 +100,12 @@ export async function stageFile(
   using own = options.room
     ? null
     : await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow, options.isHeld);
-  const room = options.room ?? own!, job = new Job(agent, file, current, copies, room, options);
+  const room = options.room ?? own!;
+  if (!options.range && smallPieceOf(file) !== null) {
+    // If the mount refuses that, the steps below find out why, and know what to do about it.
+    if ((await stageRun(agent, [file], copies, { ...options, room })).length > 0) return;
+  }
+  const job = new Job(agent, file, current, copies, room, options);
   try {
     await (origin === null ? job.fromPacks(stamp!) : job.fromSource(origin));
   } catch (e) {
@@ -110,7 +114,10 @@ export async function stageFile(
     // It may have got its copy meanwhile, and its source may then be removed.
     const copied = await now();
     if (stampForStaging(copied) === null) throw e;
-    return await stageFile(agent, { ...file, info: copied }, copies, { ...options, room });
+    return await stageFile(agent, { ...file, info: copied, stamp: trustedStamp(copied) }, copies, {
+      ...options,
+      room,
+    });
   }
   const isWhole = origin === null && options.range === undefined;
   if (isWhole || (await now()).offlineBlocks === 0) agent.monitor.done.staged.files++;
@@ -148,12 +155,12 @@ class Job {
   };
 
   /** Puts the file into the queue for releasing. Should that fail, requeue.ts does it. */
-  #enqueue(also?: Pick<InodeChange, "stage">): Promise<FsError | null> {
+  #enqueue(): Promise<FsError | null> {
     const { agent, file: { info: { ino } } } = this;
     const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
     const remove = this.#entries.filter((name) => name !== entry[0]);
-    if (!also) [this.#entries, this.#hasStaged] = [[entry[0]], false];
-    return agent.change({ ino, set: [entry], remove, ...also });
+    [this.#entries, this.#hasStaged] = [[entry[0]], false];
+    return agent.change({ ino, set: [entry], remove });
   }
 
   async fromSource(origin: Origin): Promise<void> {
@@ -180,7 +187,6 @@ class Job {
     if (DAMAGED.has(current) && !isDamaged(current)) {
       await changeAll(agent.volume, [unmarkingDamaged(current)]).catch(nullFor(ENOSPC));
     }
-    if (!range && await this.#inOneCall(pieces[0])) return;
     const inOrder = range
       ? pieces.filter((piece) => clipped([blocksOf(piece)], range).length > 0)
       : await inTapeOrder(
@@ -205,19 +211,6 @@ class Job {
       }
     }
     if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
-  }
-
-  /** Of a small file without holes. False leaves it to the caller, who knows what failures mean. */
-  async #inOneCall(piece: Piece): Promise<boolean> {
-    const { size, dataVersion, onlineBlocks } = this.file.info;
-    if (size > ONE_CALL_BYTES || piece.length !== size || onlineBlocks > 0 || piece.table) {
-      return false;
-    }
-    const data = new Uint8Array(size), keep = (part: Uint8Array, at: number) => data.set(part, at);
-    await this.#fetcher.fetch(piece, (fetched) => receive(fetched.data, this.#count, keep));
-    if (await this.#enqueue({ stage: { dataVersion, data } }) !== null) return false;
-    this.room.bytes = 0;
-    return true;
   }
 }
 

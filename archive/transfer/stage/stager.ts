@@ -8,32 +8,24 @@
 import { SM_SIZE } from "../../../format/constants.ts";
 import type { Agent } from "../agent.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
-import { Allowances } from "../read/allowances.ts";
-import { Plan } from "./plan.ts";
+import { Allowances, type Settle } from "../read/allowances.ts";
+import { type Order, Plan, type StageRun, type Wanted } from "./plan.ts";
 import type { Claimant } from "./recalls.ts";
+import { spaceOfRun, stageRun } from "./run.ts";
 import { outcomeOfStaging, Scheduler } from "./scheduler.ts";
 import { bytesLacking, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject } from "../../stored/copies/survey.ts";
 import { thawFile } from "../read/thaw.ts";
-import { NoRoomError } from "../space/room.ts";
+import { NoRoomError, roomFor } from "../space/room.ts";
 import { type Waiters, WaiterService } from "./waiter_service.ts";
 import type { Waits } from "./waits.ts";
 
 const OVER_ALLOWANCE = "Disk quota exceeded: that would exceed stage_per_day";
 
-/** Who is charged for a file under `stage_per_day`. */
-export interface Payer {
-  readonly uid: number;
-  /** Records that the file is paid for, so that neither a later try nor another agent charges again. */
-  notePaid(): Promise<unknown>;
-}
-
-export interface Demand extends Pick<Claimant, "user" | "signal"> {
-  readonly payer?: Payer | undefined;
-  /** Its request goes on holding the file. Nobody would ask again, so it waits for room that may come. */
-  readonly isHeld?: boolean;
-  /** Nobody would ask again either, so it waits for the room that a failing target withholds. */
-  readonly isPinned?: boolean;
+/** A file that may be fetched, with what its payer was charged. */
+interface Admitted extends Wanted {
+  readonly settle: Settle | null;
+  fetched: number;
 }
 
 export class Stager {
@@ -43,7 +35,7 @@ export class Stager {
   readonly #waiterService: WaiterService;
 
   constructor(first: Agent, waiters: Waiters = first.volume) {
-    this.plan = new Plan(first);
+    this.plan = new Plan(first, this.#stage);
     this.#scheduler = new Scheduler(first);
     this.#allowances = new Allowances(first);
     this.#waiterService = new WaiterService(first, this.#scheduler, waiters, this.#allowances);
@@ -63,39 +55,68 @@ export class Stager {
     return this.#allowances.flush();
   }
 
-  /** For an order of the plan. `excluded`: its payer has no allowance left. */
-  async stage(agent: Agent, file: Subject, copies: Copies, demand: Demand): Promise<Outcome> {
-    const { payer } = demand, { info, verdict } = file;
+  readonly #stage: StageRun = (agent, run, copies, order) => {
+    const admissions = run.map((wanted) => this.#admit(agent, wanted));
+    const staging = Promise.all(admissions)
+      .then((all) => this.#fetchRun(agent, all.filter((one) => "file" in one), copies, order));
+    return admissions.map(async (admission) => {
+      let result: Outcome | undefined;
+      try {
+        const staged = await staging, one = await admission;
+        if ("result" in one) return one;
+        return result = staged.has(one.file)
+          ? outcome(one.file, "done")
+          : await this.#fetchAlone(agent, one, copies, order);
+      } finally {
+        // What comes later, or after a restart of this agent, is not charged again.
+        const one = await admission, isOver = result?.result !== "later" && !agent.signal.aborted;
+        if (isOver && "file" in one) one.settle?.(one.fetched);
+      }
+    });
+  };
+
+  /** Charges the file's payer. `excluded`: no allowance is left. */
+  async #admit(agent: Agent, wanted: Wanted): Promise<Admitted | Outcome> {
+    const { file, payer } = wanted, { info, verdict } = file;
     if (info.offlineBlocks === 0) return outcome(file, "already");
     if (payer && verdict === null && agent.policy.rules.some((rule) => rule.stagePerDay)) {
       return outcome(file, "later", "its directory is being moved");
     }
-    if (!payer || !verdict?.stagePerDay) return await this.#fetch(agent, file, copies, demand);
+    if (!payer || !verdict?.stagePerDay) return { ...wanted, settle: null, fetched: 0 };
     const settle = await this.#allowances.charge(payer.uid, verdict, bytesLacking(info));
     if (settle === null) return outcome(file, "excluded", OVER_ALLOWANCE);
-    let fetched = 0, result: Outcome | undefined;
-    try {
-      await payer.notePaid();
-      return result = await this.#fetch(agent, file, copies, demand, (bytes) => fetched += bytes);
-    } finally {
-      // What comes later, or after a restart of this agent, is not charged again.
-      if (result?.result !== "later" && !agent.signal.aborted) settle(fetched);
-    }
+    await payer.notePaid().catch((e: unknown) => {
+      if (!agent.signal.aborted) settle(0);
+      throw e;
+    });
+    return { ...wanted, settle, fetched: 0 };
   }
 
-  async #fetch(
-    agent: Agent,
-    file: Subject,
-    copies: Copies,
-    { user, signal, isHeld = false, isPinned = false }: Demand,
-    count: (bytes: number) => void = () => {},
-  ): Promise<Outcome> {
+  /** Returns the files that it has staged. The others meet their failures again when they go alone. */
+  async #fetchRun(agent: Agent, run: readonly Admitted[], copies: Copies, order: Order) {
+    let staged = new Set<Subject>();
+    if (run.length < 2) return staged;
+    const files = run.map(({ file }) => file), bytes = spaceOfRun(files);
+    const holds = new Map(run.map((one) => [one.file, holding(one)]));
+    const attributesOf = (file: Subject) => holds.get(file)!;
+    const onData = () => order.signal?.throwIfAborted();
+    await this.#scheduler.run(claimantOf(order), bytes, async () => {
+      using room = await roomFor(agent, null, bytes, () => Promise.resolve(bytes), order.isHeld);
+      staged = new Set(await stageRun(agent, files, copies, { room, onData, attributesOf }));
+    });
+    for (const one of run) if (staged.has(one.file)) one.fetched = one.file.info.size;
+    return staged;
+  }
+
+  async #fetchAlone(agent: Agent, one: Admitted, copies: Copies, order: Order): Promise<Outcome> {
+    const { file, isPinned = false } = one, { signal, isHeld = false } = order;
     const onData = (bytes: number) => {
       signal?.throwIfAborted();
-      count(bytes);
+      one.fetched += bytes;
     };
-    const failure = await this.#scheduler.run(
-      { user, isWaiter: false, ...signal && { signal } },
+    const refusal = one.hold && await agent.change({ ino: file.info.ino, set: holding(one) });
+    const failure = refusal || await this.#scheduler.run(
+      claimantOf(order),
       file.info.offlineBlocks * SM_SIZE,
       (via) =>
         stageFile(agent, file, copies, { via, onData, isHeld })
@@ -106,3 +127,10 @@ export class Stager {
     return await outcomeOfStaging(agent, file, failure, waitsForRoom);
   }
 }
+
+const claimantOf = ({ user, signal }: Order): Claimant => (
+  { user, isWaiter: false, ...signal && { signal } }
+);
+
+const holding = ({ file, hold }: Wanted): [string, string][] =>
+  hold === undefined ? [] : [[hold, `${file.info.dataVersion}`]];

@@ -13,25 +13,22 @@ import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { isColdFailure, survivable, TargetError } from "../../base/errors.ts";
 import { POLL, pollAfter } from "../../base/pauses.ts";
-import { isAtHand } from "../../base/target.ts";
 import { together } from "../../base/together.ts";
 import { type Agent, renewedAgent } from "../agent.ts";
 import type { Policy } from "../../base/policy/policy.ts";
-import { lacksStamp, originOf } from "../../stored/state/origin.ts";
+import { originOf } from "../../stored/state/origin.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import type { Allowances, Settle } from "../read/allowances.ts";
 import { Copies } from "../../stored/copies/copies.ts";
-import type { Via } from "../read/fetch.ts";
-import { expectReadsOf } from "../read/recorded.ts";
+import { atHandOnly, NotAtHandError, type Via } from "../read/fetch.ts";
 import { isOpenForWriting } from "../space/release.ts";
-import { Neighbours } from "./neighbours.ts";
+import { FetchAhead } from "./fetch_ahead.ts";
 import { Prepaid } from "../read/prepaid.ts";
 import { Progress } from "./progress.ts";
-import { overLimit, RefusalError, RefusalLog } from "../read/refusals.ts";
-import { NoRoomError, spareRoomFor } from "../space/room.ts";
+import { lacksStagingRule, overLimit, RefusalError, RefusalLog } from "../read/refusals.ts";
+import { NoRoomError } from "../space/room.ts";
 import { outcomeOfStaging, type Scheduler } from "./scheduler.ts";
-import { bytesLacking, IN_MEMORY_BYTES, stageFile, type StageOptions } from "./stage_file.ts";
-import { copyFirst } from "./stage_imported.ts";
+import { bytesLacking, stageFile, type StageOptions } from "./stage_file.ts";
 import { partsAt, stagePart } from "./stage_part.ts";
 import { nameOf, type Subject, survey } from "../../stored/copies/survey.ts";
 import { thawFile } from "../read/thaw.ts";
@@ -50,16 +47,6 @@ export interface Waiters extends Pick<Volume, "failWaiters"> {
 
 /** Ends a recall that nobody waits for. No `FsError`, so that nothing takes it for a failure. */
 const DESERTED = Symbol("nobody waits for it");
-
-/** The next copy to try needs a cartridge or a thaw, which this work is not worth. */
-class NotAtHandError extends FsError {
-  constructor() {
-    super(EIO, "it is on tape or in cold storage");
-  }
-}
-
-const atHandOnly = (via: Via): Via => (target, ...rest) =>
-  isAtHand(target) ? via(target, ...rest) : Promise.reject(new NotAtHandError());
 
 /** A range of a file, and the most that staging it fetches. */
 type Extent = Range & { readonly bytes: number };
@@ -81,9 +68,7 @@ interface Case {
 export class WaiterService {
   readonly #waits = new Waits();
   readonly #prepaid: Prepaid;
-  readonly #neighbours: Neighbours;
-  /** Files that are to be fetched ahead, and have no slot yet. */
-  readonly #queuedAhead = new Set<number>();
+  readonly #ahead: FetchAhead;
   readonly #refusals: RefusalLog;
   readonly #working = new Set<Promise<unknown>>();
   readonly #thrown: unknown[] = [];
@@ -97,7 +82,7 @@ export class WaiterService {
   ) {
     this.#prepaid = new Prepaid(first.clock, first.volume);
     this.#refusals = new RefusalLog(first);
-    this.#neighbours = new Neighbours(first.volume, first.clock);
+    this.#ahead = new FetchAhead(first, scheduler, this.#waits, allowances, (w) => this.#spawn(w));
   }
 
   private get agent(): Agent {
@@ -126,7 +111,7 @@ export class WaiterService {
     }
   }
 
-  #spawn(work: Promise<void>): void {
+  #spawn(work: Promise<unknown>): void {
     const ended: Promise<unknown> = work.catch((e: unknown) => this.#thrown.push(e))
       .then(() => this.#working.delete(ended));
     this.#working.add(ended);
@@ -143,9 +128,7 @@ export class WaiterService {
     for (const wait of waits.update(waiters, now)) {
       const neighbour = waits.recallFor(wait.waiter)?.neighbour;
       if (waits.isDue(wait, now)) this.#spawn(this.#serve(wait, now));
-      else if (neighbour && wait.since === now) {
-        this.#spawn(this.#fetchAhead(wait.waiter, neighbour));
-      }
+      else if (neighbour && wait.since === now) this.#ahead.after(wait.waiter, neighbour);
     }
     for (const [recall, waiter] of waits.deserted(now)) {
       this.#spawn(this.#endIfVain(recall, waiter));
@@ -172,7 +155,7 @@ export class WaiterService {
   async #serve(wait: Wait, now: number): Promise<void> {
     const { clock, monitor } = this.agent, { waiter } = wait, { ino, offset } = waiter;
     const recall = this.#waits.begin(ino, { last: { waiter, at: now } });
-    this.#queuedAhead.delete(ino);
+    this.#ahead.leaveOut(ino);
     let isDone = false;
     try {
       const { agent, file: seen, broken, copies } = await this.#look(ino);
@@ -196,18 +179,12 @@ export class WaiterService {
     }
   }
 
-  /** Whether a rule may have something to say about staging the file, and we do not know which. */
-  #lacksRule({ policy }: Agent, { verdict }: Subject): boolean {
-    return verdict === null &&
-      policy.rules.some((rule) => (rule.stage ?? rule.stagePerDay) !== undefined);
-  }
-
   /** Traces the file to the root by itself if its rule is needed. Undefined if it is gone. */
   async #withRule(agent: Agent, seen: Subject): Promise<Subject | undefined> {
-    if (!this.#lacksRule(agent, seen)) return seen;
+    if (!lacksStagingRule(agent.policy, seen.verdict)) return seen;
     const { files: [file], unreadable: [broken] } = await survey(agent, [seen.info]);
     if (broken) throw broken.error;
-    if (file === undefined || !this.#lacksRule(agent, file)) return file;
+    if (file === undefined || !lacksStagingRule(agent.policy, file.verdict)) return file;
     throw new FsError(
       EAGAIN,
       "its rule is unknown: a directory above it is being moved or damaged",
@@ -272,7 +249,7 @@ export class WaiterService {
     if (verdict?.stage === "explicit" && !waiter.isRelayed) {
       return new RefusalError(one.user, ENODATA, 'its rule has stage = "explicit"');
     }
-    this.#spawn(this.#fetchAhead(waiter, file));
+    this.#ahead.after(waiter, file);
     // A relayed waiter may be a writer, and its agent has tried the copies that are at hand.
     if (hasParts && verdict?.stage === undefined && !waiter.isRelayed) {
       const failure = await this.#stagePart(one, { isAtHandOnly: true });
@@ -366,52 +343,6 @@ export class WaiterService {
     return this.allowances.charge(user, isFree ? null : file.verdict, extent.bytes);
   }
 
-  /** Stages the small files that the waiter's program is likely to read after `file`. */
-  async #fetchAhead(waiter: Waiter, file: Subject): Promise<void> {
-    const { agent } = this, user = waiter.uid ?? file.info.uid;
-    if (waiter.isRelayed) return;
-    try {
-      const inos = await this.#neighbours.after(user, file.info);
-      const entries = inos.filter((ino) => !this.#queuedAhead.has(ino)).map((ino) => ({ ino }));
-      if (entries.length === 0) return;
-      const { files } = await survey(agent, entries, MAX_DEPTH),
-        copies = await this.#recentCopies(agent);
-      const wanted = files.filter((next) => isWorthFetching(next) && !this.#lacksRule(agent, next))
-        .filter(({ info }) => seemsReadable(waiter, file.info, info));
-      expectReadsOf(copies, wanted);
-      await Promise.all(wanted.map((next) => {
-        this.#queuedAhead.add(next.info.ino);
-        const stage = (via: Via) => this.#stageAhead(agent, user, next, copies, atHandOnly(via));
-        // A failure is left to the file's reader, who may never come, and meets it again if so.
-        return this.scheduler.run({ user, isWaiter: false }, 0, stage);
-      }));
-    } catch (e) {
-      if (survivable(e).errno === ENOENT) return;
-      agent.monitor.log(
-        `warning: cannot fetch the files after ${nameOf(file)}: ${survivable(e).message}`,
-      );
-    }
-  }
-
-  /** It takes only room that is free already: a guess is no reason to release another file. */
-  async #stageAhead(agent: Agent, user: number, file: Subject, copies: Copies, via: Via) {
-    const { info, verdict } = file, bytes = bytesLacking(info);
-    if (!this.#queuedAhead.delete(info.ino) || this.#waits.has(info.ino)) return;
-    using room = spareRoomFor(agent, info.ino, bytes);
-    if (room === null) return;
-    const recall = this.#waits.begin(info.ino, { last: null, neighbour: file });
-    let fetched = 0, settle: Settle | null = null;
-    try {
-      settle = await this.allowances.charge(user, verdict, bytes);
-      if (settle === null) return;
-      await copyFirst(agent, info);
-      await stageFile(agent, file, copies, { room, via, onData: (length) => fetched += length });
-    } finally {
-      settle?.(fetched);
-      this.#waits.forget(recall);
-    }
-  }
-
   readonly #look = together(async (inos: number[]) => {
     const { agent } = this;
     const { files, unreadable } = await survey(agent, inos.map((ino) => ({ ino })), MAX_DEPTH);
@@ -435,21 +366,8 @@ export class WaiterService {
   }
 }
 
-/** A program may want only a little of a larger file. */
-const isWorthFetching = ({ info, verdict }: Subject): boolean =>
-  info.offlineBlocks > 0 && info.size <= IN_MEMORY_BYTES && verdict?.stage !== "explicit" &&
-  !lacksStamp(info);
-
 /** A list's checksum is of a whole file. */
 function canBeCheckedInParts(info: InodeInfo): boolean {
   const origin = originOf(info);
   return origin === null ? stampForStaging(info) !== null : origin.checksums === undefined;
-}
-
-/** Judges by the modes alone, and by the file that the waiter's user has been able to open. */
-function seemsReadable({ uid }: Waiter, opened: InodeInfo, other: InodeInfo): boolean {
-  if (uid === 0 || uid === other.uid || (other.mode & 0o004) !== 0) return true;
-  const isAlike = (mask: number) => (other.mode & mask) === (opened.mode & mask);
-  return other.gid === opened.gid && isAlike(0o044) &&
-    (other.uid === opened.uid || (other.mode & 0o040) !== 0);
 }

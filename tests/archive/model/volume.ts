@@ -30,7 +30,7 @@ import type {
 } from "../../../fs/live/volume.ts";
 import { EVERYWHERE, valueOf } from "../../../fs/live/volume.ts";
 import { survivable } from "../../../archive/base/errors.ts";
-import { isFile } from "../../../archive/stored/state/inodes.ts";
+import { isDirectory, isFile } from "../../../archive/stored/state/inodes.ts";
 import {
   BLOCK,
   type ModelDisk,
@@ -450,8 +450,16 @@ export function modelVolume(
     lockScope: () => call("lockScope", () => scope),
     lookup: (link) => call("lookup", () => disk.lookup(link)),
     async *list(dir) {
-      const entries = await call("list", () => [...disk.get(dir).entries]);
-      if (entries.length > 0) yield entries.map(([name, ino]) => ({ name, ino }));
+      const entries = await call(
+        "list",
+        () =>
+          [...disk.get(dir).entries].map(([name, ino]) => ({
+            name,
+            ino,
+            isDirectory: isDirectory(disk.nodes.get(ino) ?? { mode: 0 }),
+          })),
+      );
+      if (entries.length > 0) yield entries;
     },
     create: (link, inode) => call("create", () => disk.create(link, inode)),
     link: (ino, to) => call("link", () => disk.link(ino, to)),

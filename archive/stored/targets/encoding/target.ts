@@ -14,7 +14,13 @@ import { randomBytes } from "node:crypto";
 import type { Range } from "../../../../fs/live/volume.ts";
 import { Bytes } from "../../../base/bytes.ts";
 import type { ArchiveEnv } from "../../../base/env.ts";
-import { DamageError, isColdFailure, isTargetFailure, survivable } from "../../../base/errors.ts";
+import {
+  DamageError,
+  isColdFailure,
+  isTargetFailure,
+  nullIfDamaged,
+  survivable,
+} from "../../../base/errors.ts";
 import { checkedKey } from "../../../base/keys.ts";
 import {
   chunksOf,
@@ -338,8 +344,3 @@ export class EncodedTarget implements RemovableTarget {
 
 const wrongSize = (stored: number, expected: number): DamageError =>
   new DamageError(`it is stored with ${stored} bytes instead of ${expected}`);
-
-function nullIfDamaged(e: unknown): null {
-  if (!(e instanceof DamageError)) throw e;
-  return null;
-}

@@ -1,0 +1,198 @@
+/**
+ * Stages the small files that a waiter's program is likely to read next (neighbours.ts), in runs.
+ *
+ * Invariants:
+ * - A guess takes only room that is free already, loads no cartridge and orders no thaw.
+ * - A failure is left to the file's reader, who may never come, and meets it again if so.
+ */
+
+import { SM_SIZE } from "../../../format/constants.ts";
+import { survivable } from "../../base/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { Slots } from "../../base/slots.ts";
+import { Copies } from "../../stored/copies/copies.ts";
+import { nameOf, type Subject, subjectsOf } from "../../stored/copies/survey.ts";
+import { describeReadable, isDirectory } from "../../stored/state/inodes.ts";
+import { lacksStamp } from "../../stored/state/origin.ts";
+import { type Agent, renewedAgent } from "../agent.ts";
+import type { Allowances, Settle } from "../read/allowances.ts";
+import { atHandOnly, type Via } from "../read/fetch.ts";
+import { lacksStagingRule } from "../read/refusals.ts";
+import { spareRoomFor } from "../space/room.ts";
+import { Neighbours, type Scan } from "./neighbours.ts";
+import { RUN_FILES, runsOf, stageRun } from "./run.ts";
+import type { Scheduler } from "./scheduler.ts";
+import { bytesLacking, IN_MEMORY_BYTES, stageFile } from "./stage_file.ts";
+import { copyFirst } from "./stage_imported.ts";
+import { type Entry, MAX_DEPTH, TreeOrder } from "./tree_order.ts";
+import type { Waiter, Waits } from "./waits.ts";
+
+/** Of one scan. A program that stops reading leaves no more than this fetched in vain. */
+const MOST_BYTES_AHEAD = 128 << 20;
+
+type IsReadable = (info: InodeInfo) => boolean;
+
+/** A file to fetch, for which the user was charged `bytes`. */
+interface Guess {
+  readonly file: Subject;
+  readonly bytes: number;
+  readonly settle: Settle;
+  fetched: number;
+}
+
+const sumOf = (all: readonly number[]): number => all.reduce((a, b) => a + b, 0);
+const bytesOf = (all: Iterable<Guess>): number => sumOf(Array.from(all, ({ bytes }) => bytes));
+
+export class FetchAhead {
+  readonly #neighbours: Neighbours;
+  readonly #guessing = new Slots(1);
+  /** The inodes that are being described. Their readers may get them meanwhile. */
+  #candidates = new Set<number>();
+  /** Those that have no slot yet, by inode. */
+  readonly #queued = new Map<number, Guess>();
+
+  constructor(
+    private readonly first: Agent,
+    private readonly scheduler: Scheduler,
+    private readonly waits: Waits,
+    private readonly allowances: Allowances,
+    /** Gets the work that nobody awaits. */
+    private readonly spawn: (work: Promise<unknown>) => void,
+  ) {
+    this.#neighbours = new Neighbours(new TreeOrder(first), first.clock);
+  }
+
+  /** The file is fetched for its reader, who must not wait in the queue of guesses. */
+  leaveOut(ino: number): void {
+    this.#candidates.delete(ino);
+    this.#queued.get(ino)?.settle(0);
+    this.#queued.delete(ino);
+  }
+
+  after(waiter: Waiter, file: Subject): void {
+    const { info } = file, { ino, links: [link] } = info;
+    if (waiter.isRelayed || link === undefined) return;
+    const guess = async () => {
+      const scan = await this.#neighbours.scanAt(waiter.uid ?? info.uid, {
+        ino,
+        parent: link.parent,
+      });
+      // Waiting until half of the window is used up keeps the runs long.
+      if (2 * scan.taken.length > scan.window || 2 * sumOf(scan.taken) > MOST_BYTES_AHEAD) return;
+      while (await this.#takeMore(scan, (other) => seemsReadable(waiter, info, other)));
+    };
+    this.spawn(
+      this.#guessing.run(guess).catch((e: unknown) => {
+        const { message } = survivable(e);
+        this.first.monitor.log(`warning: cannot fetch the files after ${nameOf(file)}: ${message}`);
+      }),
+    );
+  }
+
+  /** Begins to fetch the scan's next files. Returns whether more may follow now. */
+  async #takeMore(scan: Scan, isReadable: IsReadable): Promise<boolean> {
+    const agent = renewedAgent(this.first), queued = this.#queued;
+    agent.signal.throwIfAborted();
+    const free = agent.staging.budget - bytesOf(queued.values());
+    let spare = Math.min(free, MOST_BYTES_AHEAD - sumOf(scan.taken));
+    const entries = await scan.untaken(
+      Math.min(RUN_FILES, Math.floor(Math.max(0, spare) / SM_SIZE)),
+    );
+    if (entries.length === 0) return false;
+    const candidates = this.#candidates = new Set(
+      entries.map(({ ino }) => ino).filter((ino) => !queued.has(ino) && !this.waits.has(ino)),
+    );
+    const wanted = await wantedAmong(agent, scan, entries, isReadable);
+    const copies = await Copies.of(agent), charges: Promise<Guess | null>[] = [];
+    for (const { ino } of entries) {
+      const file = candidates.has(ino) ? wanted.get(ino) : undefined;
+      const bytes = file ? bytesLacking(file.info, file.stamp ?? undefined) : 0;
+      if ((spare -= bytes) < 0) break;
+      scan.taken.push(bytes);
+      // In the order of reading, so that the last of an allowance goes to the nearest files.
+      if (file) charges.push(this.#charge(scan.user, file, bytes));
+    }
+    const guesses: Guess[] = [];
+    for (const guess of await Promise.all(charges)) {
+      if (guess && candidates.delete(guess.file.info.ino)) guesses.push(guess);
+      else guess?.settle(0);
+    }
+    for (const run of runsOf(guesses)) this.#enqueue(agent, scan.user, run, copies);
+    return spare >= 0;
+  }
+
+  async #charge(user: number, file: Subject, bytes: number): Promise<Guess | null> {
+    const settle = await this.allowances.charge(user, file.verdict, bytes);
+    return settle && { file, bytes, settle, fetched: 0 };
+  }
+
+  #enqueue(agent: Agent, user: number, run: readonly Guess[], copies: Copies): void {
+    const queued = this.#queued;
+    for (const guess of run) queued.set(guess.file.info.ino, guess);
+    const dequeue = () =>
+      run.filter((one) =>
+        queued.get(one.file.info.ino) === one && queued.delete(one.file.info.ino)
+      );
+    const begun = new Set<Guess>();
+    const stage = async (via: Via) => {
+      for (const guess of dequeue()) begun.add(guess);
+      for (const left of await this.#stage(agent, [...begun], copies, atHandOnly(via))) {
+        begun.delete(left);
+        this.#enqueue(agent, user, [{ ...left }], copies);
+      }
+    };
+    const settle = () => [...begun, ...dequeue()].forEach((one) => one.settle(one.fetched));
+    this.spawn(this.scheduler.run({ user, isWaiter: false }, 0, stage).finally(settle));
+  }
+
+  /** Returns the files that have left the run. */
+  async #stage(agent: Agent, run: readonly Guess[], copies: Copies, via: Via): Promise<Guess[]> {
+    const files = run.map(({ file }) => file), lone = run.length === 1 ? run[0] : null;
+    using room = spareRoomFor(agent, lone && lone.file.info.ino, bytesOf(run));
+    if (room === null || run.length === 0) return [];
+    const recalls = files.map((file) =>
+      this.waits.begin(file.info.ino, { last: null, neighbour: file })
+    );
+    try {
+      if (lone) {
+        await copyFirst(agent, lone.file.info);
+        await stageFile(agent, lone.file, copies, { room, via, onData: (n) => lone.fetched += n });
+        return [];
+      }
+      const staged = new Set(await stageRun(agent, files, copies, { room }));
+      for (const one of run) if (staged.has(one.file)) one.fetched = one.file.info.size;
+      return run.filter(({ file }) => !staged.has(file));
+    } finally {
+      for (const recall of recalls) this.waits.forget(recall);
+    }
+  }
+}
+
+/** By inode. */
+async function wantedAmong(
+  agent: Agent,
+  { closed }: Scan,
+  entries: readonly Entry[],
+  isReadable: IsReadable,
+): Promise<Map<number, Subject>> {
+  const parents = new Map(entries.map(({ ino, parent }) => [ino, parent])), infos: InodeInfo[] = [];
+  for (const info of await describeReadable(agent.volume, [...parents.keys()])) {
+    if (closed.has(parents.get(info.ino)!) || !isReadable(info)) {
+      if (isDirectory(info)) closed.add(info.ino);
+      // A program may want only a little of a larger file.
+    } else if (info.offlineBlocks > 0 && info.size <= IN_MEMORY_BYTES) infos.push(info);
+  }
+  const wanted = (await subjectsOf(agent, infos, MAX_DEPTH)).files.filter((file) =>
+    file.verdict?.stage !== "explicit" && !lacksStagingRule(agent.policy, file.verdict) &&
+    (file.stamp !== null || !lacksStamp(file.info))
+  );
+  return new Map(wanted.map((file) => [file.info.ino, file]));
+}
+
+/** Judges by the modes alone, and by the file that the waiter's user has been able to open. */
+function seemsReadable({ uid }: Waiter, opened: InodeInfo, other: InodeInfo): boolean {
+  if (uid === 0 || uid === other.uid || (other.mode & 0o004) !== 0) return true;
+  const isAlike = (mask: number) => (other.mode & mask) === (opened.mode & mask);
+  return other.gid === opened.gid && isAlike(0o044) &&
+    (other.uid === opened.uid || (other.mode & 0o040) !== 0);
+}

@@ -1,0 +1,139 @@
+/**
+ * Stages small files in runs. A *run* is a series of files that lie side by side in one pack. It takes
+ * one request to a target, since a bucket bills each request, and one call of the mount.
+ *
+ * Invariants:
+ * - No byte is staged before its file's checksum was checked.
+ * - A file that fails leaves its run. The caller tries it again as a run of one, for which all copies are
+ *   searched. So a longer run neither fails a file nor blames a copy for wrong bytes.
+ */
+
+import { MAX_BATCH_FILE_BYTES } from "../../../format/ioctl_batch.ts";
+import type { InodeChange } from "../../../fs/live/volume.ts";
+import { nullIfDamaged } from "../../base/errors.ts";
+import { isAtHand, readRange } from "../../base/target.ts";
+import type { Copies } from "../../stored/copies/copies.ts";
+import { PackReader } from "../../stored/copies/pack_reader.ts";
+import type { Subject } from "../../stored/copies/survey.ts";
+import type { Piece } from "../../stored/pack/manifest.ts";
+import { DAMAGED, RELEASABLE } from "../../stored/state/queues.ts";
+import type { Agent } from "../agent.ts";
+import { blocksOf } from "../read/compare.ts";
+import type { Via } from "../read/fetch.ts";
+import { fetcherOf } from "../read/recorded.ts";
+import { GRACE_MS } from "../space/release.ts";
+import type { Room } from "../space/room.ts";
+
+export const RUN_FILES = 512;
+const RUN_BYTES = 2 << 20;
+/** Room for a member's headers. Bytes that nobody wants are billed too. */
+const GAP_BYTES = 8 << 10;
+
+/** The only piece of a file that a run can stage: one that is small, wholly offline and without holes. */
+export function smallPieceOf({ info, stamp }: Pick<Subject, "info" | "stamp">): Piece | null {
+  const piece = stamp?.pieces[0], { size, onlineBlocks, offlineBlocks } = info;
+  const isSmall = size <= MAX_BATCH_FILE_BYTES && piece?.length === size && !piece.table;
+  return isSmall && onlineBlocks === 0 && offlineBlocks > 0 && !DAMAGED.has(info) ? piece : null;
+}
+
+const pieceOf = ({ stamp }: Subject): Piece => stamp!.pieces[0];
+
+/** Of the data device. */
+export const spaceOfRun = (run: readonly Subject[]): number =>
+  run.reduce((sum, file) => sum + blocksOf(pieceOf(file)).length, 0);
+
+/** Packs keep their order. A file that no run can stage stands alone. */
+export function runsOf<T extends { readonly file: Subject }>(items: readonly T[]): T[][] {
+  const runs: T[][] = [];
+  for (const group of Map.groupBy(items, (one) => smallPieceOf(one.file)?.pack ?? one).values()) {
+    if (group.length === 1) {
+      runs.push(group);
+      continue;
+    }
+    let begin = 0, end = -Infinity;
+    for (const one of group.sort((a, b) => pieceOf(a.file).at - pieceOf(b.file).at)) {
+      const { at, length } = pieceOf(one.file);
+      const goesOn = at >= end && at <= end + GAP_BYTES && at + length <= begin + RUN_BYTES;
+      if (!goesOn || runs.at(-1)!.length === RUN_FILES) {
+        runs.push([]);
+        begin = at;
+      }
+      runs.at(-1)!.push(one);
+      end = at + length;
+    }
+  }
+  return runs;
+}
+
+export interface RunOptions {
+  readonly room: Room;
+  readonly via?: Via | undefined;
+  /** Called as bytes arrive. It ends the staging by throwing. */
+  readonly onData?: ((bytes: number) => void) | undefined;
+  /** Attributes that a file gets in the change that stages it. */
+  readonly attributesOf?: (file: Subject) => NonNullable<InodeChange["set"]>;
+}
+
+type Count = NonNullable<RunOptions["onData"]>;
+type Checked = Map<Subject, Uint8Array>;
+
+/** Returns the files that are online now. It throws if no copy could be read at all. */
+export async function stageRun(
+  agent: Agent,
+  run: readonly Subject[],
+  copies: Copies,
+  { room, via, onData, attributesOf = () => [] }: RunOptions,
+): Promise<Subject[]> {
+  const { done } = agent.monitor, isLone = run.length === 1;
+  const count: Count = (bytes) => {
+    agent.signal.throwIfAborted();
+    onData?.(bytes);
+    done.staged.bytes += bytes;
+  };
+  const checked = await (isLone ? search(run[0], copies, count, via) : read(run, copies, count));
+  const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
+  const changes = Array.from(checked, ([file, data]): InodeChange => ({
+    ino: file.info.ino,
+    stage: { dataVersion: file.info.dataVersion, data },
+    set: [...attributesOf(file), entry],
+    remove: RELEASABLE.entriesOf(file.info).filter((name) => name !== entry[0]),
+  }));
+  const failures = isLone ? [await agent.change(changes[0])] : await agent.changeRun(changes);
+  const staged = [...checked.keys()].filter((_, i) => failures[i] === null);
+  room.bytes = Math.max(0, room.bytes - spaceOfRun(staged));
+  done.staged.files += staged.length;
+  return staged;
+}
+
+async function search(file: Subject, copies: Copies, count: Count, via?: Via): Promise<Checked> {
+  const data = new Uint8Array(file.info.size);
+  await fetcherOf(copies, file, via).fetch(pieceOf(file), async (fetched) => {
+    let at = 0;
+    for await (const part of fetched.data) {
+      count(part.length);
+      data.set(part, at);
+      at += part.length;
+    }
+  });
+  return new Map([[file, data]]);
+}
+
+/** From the best copy that answers, unless that needs a cartridge or a thaw. */
+async function read(run: readonly Subject[], copies: Copies, count: Count): Promise<Checked> {
+  const { pack: id, at: offset } = pieceOf(run[0]), last = pieceOf(run.at(-1)!);
+  const range = { offset, length: last.at + last.length - offset }, checked: Checked = new Map();
+  const bytes = await new PackReader(copies, run[0].verdict?.copies).read(
+    { id, record: await copies.records.get(id) },
+    async ({ target, key }) =>
+      isAtHand(target) ? await readRange(target, key, range).catch(nullIfDamaged) : null,
+  );
+  if (bytes === null) return checked;
+  for (const file of run) {
+    const { at, length, sha256 } = pieceOf(file);
+    const data = bytes.subarray(at - offset, at - offset + length);
+    if (await copies.archive.hashers.sha256Of(data) !== sha256) continue;
+    count(length);
+    checked.set(file, data);
+  }
+  return checked;
+}

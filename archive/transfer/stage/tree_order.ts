@@ -1,0 +1,102 @@
+/**
+ * The order in which a program comes to the entries of a directory or of a tree: that of the listings,
+ * as `tar` and `find` have it, or that of the names, as a shell's `*` has it.
+ *
+ * Invariant: listings are remembered and cut short, so all of this is good for guesses only.
+ */
+
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { DirectoryEntry } from "../../../fs/live/volume.ts";
+import { survivable } from "../../base/errors.ts";
+import type { Archive } from "../../stored/state/home.ts";
+
+/** These bound the memory, and the work for one waiter. */
+const MAX_ENTRIES = 100_000, MAX_LISTINGS = 64;
+export const MAX_DEPTH = 64;
+const LISTING_MS = 60_000;
+
+export interface Entry {
+  readonly ino: number;
+  readonly parent: number;
+}
+
+/** Inode numbers. Those of directories are negated, so that an entry takes eight bytes. */
+interface Listing {
+  readonly at: number;
+  readonly asListed: readonly number[];
+  readonly byName: readonly number[];
+}
+
+export type EntryOrder = "asListed" | "byName";
+
+export class TreeOrder {
+  /** The latest last. */
+  readonly #listings = new Map<number, Listing>();
+
+  constructor(private readonly archive: Pick<Archive, "volume" | "clock" | "home">) {}
+
+  /** The directory and those above it, the nearest first. */
+  async pathUpFrom(dir: number): Promise<number[]> {
+    const path = [dir];
+    while (path.length < MAX_DEPTH) {
+      const [info] = await this.archive.volume.describe(path.slice(-1));
+      if (info instanceof FsError || info.links.length === 0) break;
+      path.push(info.links[0].parent);
+    }
+    return path;
+  }
+
+  /** The files that follow one in its directory. */
+  async *inDirectory({ ino, parent }: Entry, order: EntryOrder): AsyncGenerator<Entry> {
+    for (const next of await this.#behind(ino, parent, order)) {
+      if (next > 0) yield { ino: next, parent };
+    }
+  }
+
+  /** All entries that follow a file, depth first. `path` leads from its directory up to the tree's top. */
+  async *inTree(ino: number, path: readonly number[], order: EntryOrder): AsyncGenerator<Entry> {
+    for (const [i, dir] of path.entries()) {
+      const open = [{ parent: dir, rest: await this.#behind(i ? -path[i - 1] : ino, dir, order) }];
+      while (open.length > 0) {
+        const { parent, rest } = open.at(-1)!, next = rest.next().value;
+        if (next === undefined) {
+          open.pop();
+          continue;
+        }
+        yield { ino: Math.abs(next), parent };
+        if (next > 0 || open.length === MAX_DEPTH) continue;
+        open.push({ parent: -next, rest: (await this.#listingOf(-next))[order].values() });
+      }
+    }
+  }
+
+  async #behind(entry: number, dir: number, order: EntryOrder): Promise<ArrayIterator<number>> {
+    const all = (await this.#listingOf(dir))[order];
+    return all.slice(all.indexOf(entry) + 1 || all.length).values();
+  }
+
+  async #listingOf(dir: number): Promise<Listing> {
+    const listings = this.#listings, known = listings.get(dir), now = this.archive.clock.now();
+    const listing = known && Math.abs(now - known.at) < LISTING_MS ? known : await this.#list(dir);
+    listings.delete(dir);
+    listings.set(dir, listing);
+    if (listings.size > MAX_LISTINGS) listings.delete(listings.keys().next().value!);
+    return listing;
+  }
+
+  async #list(dir: number): Promise<Listing> {
+    const { volume, home, clock } = this.archive, entries: DirectoryEntry[] = [];
+    try {
+      for await (const batch of volume.list(dir)) {
+        for (const entry of batch) if (entry.ino !== home.ino) entries.push(entry);
+        if (entries.length >= MAX_ENTRIES) break;
+      }
+    } catch (e) {
+      if (survivable(e).errno !== ENOENT) throw e;
+    }
+    const [asListed, byName] = [entries, entries.toSorted((a, b) => a.name < b.name ? -1 : 1)]
+      .map((all) => all.map(({ ino, isDirectory }) => isDirectory ? -ino : ino));
+    return { at: clock.now(), asListed, byName };
+  }
+}
