@@ -20,8 +20,8 @@
  *     LOOKUP_NAMES     request: u64 directory, bytes name
  *                      output:  a u32 errno for each, then a u64 ino for each; 0: there is no such name
  *     MAKE_INODES      request: u64 directory, bytes name, u32 RETAINED or 0, fields, u32 rdev as stat(2)
- *                               gives it, u64 offline size, u64 data_version, bytes link target,
- *                               u32 attributes, and each attribute
+ *                               gives it, u64 size, u64 data_version, bytes link target,
+ *                               u32 attributes, each attribute, and with WITH_DATA bytes data
  *                      fields:  u32 mode, uid, gid, u64 project; atime, mtime, ctime and crtime, each
  *                               as s64 seconds and u32 nanoseconds
  *                      attribute: bytes name, bytes value, u32 NO_DATA_SEQ or the place in the value at
@@ -47,6 +47,8 @@ export const RELEASES = 1, STAGES = 2, FREES_BEHIND_END = 4;
  */
 export const SPARES_WRITERS = 8, RANGED = 16;
 
+/** Flag of MAKE_INODES: each request ends with the file's data, which is empty or has all of its size. */
+export const WITH_DATA = 1;
 /** Flag of a new inode. */
 export const RETAINED = 1;
 export const NO_DATA_SEQ = 0xffff_ffff;

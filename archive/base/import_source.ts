@@ -66,6 +66,15 @@ export type OpenSource = (address: SourceAddress) => SourceReader;
 
 type Fields = Pick<InodeInfo, "mode" | "uid" | "gid" | "rdev" | "atime" | "mtime" | "target">;
 
+export interface MemberData {
+  /** What is no hole. */
+  readonly ranges: readonly Range[];
+  /** All of the file, once it has been read into memory. */
+  readonly bytes?: Uint8Array;
+  /** Its reads must take all of those ranges in order. */
+  open(): SourceFile;
+}
+
 /** One name in a source. */
 export interface SourceEntry extends Fields {
   /** From the source's root, which is the empty path. */
@@ -83,12 +92,7 @@ export interface SourceEntry extends Fields {
   /** Of a directory below the root. */
   readonly isMountPoint?: boolean | undefined;
   /** Of a regular file in a stream. It can be read once, before the next entry is asked for. */
-  readonly data?: {
-    /** What is no hole. */
-    readonly ranges: readonly Range[];
-    /** Its reads must take all of those ranges in order. */
-    open(): SourceFile;
-  } | undefined;
+  readonly data?: MemberData | undefined;
   /** Of a member of a stream: a later one has its name. */
   readonly isSuperseded?: boolean | undefined;
   /** An earlier member with data has its name, and is not known to have the same contents. */

@@ -35,7 +35,7 @@ export interface Batch<T> {
 export async function receiveBatch<T>(
   fs: Fs,
   rq: IoctlRequest,
-  decode: (input: BatchReader) => T,
+  decode: (input: BatchReader, flags: number) => T,
   knownFlags = 0,
 ): Promise<Batch<T>> {
   requireCapability(fs, rq, CAP_SYS_ADMIN);
@@ -49,7 +49,7 @@ export async function receiveBatch<T>(
     const out = new BatchWriter(memory.bytes(outputBytes));
     const input = new BatchReader(memory.bytes(inputBytes));
     await fs.callerMemory.read(rq.caller.pid, inputPtr, input.buffer);
-    const requests = input.list(() => decode(input), count);
+    const requests = input.list(() => decode(input, flags), count);
     if (input.left > 0) throw errnoError(EINVAL);
     const reply = async (result: number) => {
       await fs.callerMemory.write(rq.caller.pid, outputPtr, out.buffer.subarray(0, out.at));

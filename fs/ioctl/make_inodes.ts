@@ -1,14 +1,16 @@
-/** LOOKUP_NAMES, MAKE_INODES and FINISH_DIRECTORIES: a restore finds what is missing and makes it. */
+/** LOOKUP_NAMES, MAKE_INODES and FINISH_DIRECTORIES: a restore or an import finds what is missing and makes it. */
 
 import { setU64 } from "../../format/bytes.ts";
-import { EINVAL, ENOSPC, ENOTDIR } from "../../format/errno.ts";
+import { EAGAIN, EINTR, EINVAL, ENOSPC, ENOTDIR } from "../../format/errno.ts";
 import { direntHash } from "../../format/hash.ts";
 import {
   type BatchReader,
+  MAX_BATCH_FILE_BYTES,
   MAX_MADE_XATTR_BYTES,
   MAX_MADE_XATTRS,
   NO_DATA_SEQ,
   RETAINED,
+  WITH_DATA,
 } from "../../format/ioctl_batch.ts";
 import { decodeRdev } from "../../format/linux.ts";
 import { LOCK_READ } from "../../format/wire.ts";
@@ -16,7 +18,7 @@ import { parseTags, TAG_HIDE } from "../../format/xattr_tags.ts";
 import { CAP_DAC_OVERRIDE, ROOT_CALLER } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
-import { errnoError } from "../io/errors.ts";
+import { errnoError, errnoOf } from "../io/errors.ts";
 import { findEntry } from "../ops/entries.ts";
 import { inLanes } from "../ops/lanes.ts";
 import {
@@ -39,23 +41,20 @@ import {
 /** Fills the output with an errno and an inode number for each request. */
 function numberEach<T>(
   fs: Fs,
-  rq: IoctlRequest,
   batch: Batch<T>,
-  work: (op: Op, request: T) => number,
+  work: (request: T) => number | Promise<number>,
   lanes?: number,
 ): Promise<void> {
   const { requests, out } = batch, errnos = errnoTable(batch, 8 * requests.length);
   const first = out.skip(8 * requests.length);
   out.buffer.fill(0, first, out.at);
-  const run = (i: number) =>
-    fs.runner.run(
-      (op) => setU64(out.view, first + 8 * i, work(op, requests[i])),
-      ROOT_CALLER,
-      rq.cancel,
-    );
+  const run = (i: number) => {
+    const result = work(requests[i]), put = (ino: number) => setU64(out.view, first + 8 * i, ino);
+    return result instanceof Promise ? result.then(put) : put(result);
+  };
   const fail = (i: number, errno: number) => {
-    // Each further request would wait for a commit before it failed in the same way.
-    errnos.fill(errno, i, errno === ENOSPC ? requests.length : i + 1);
+    // Each further request would wait too, before it failed in the same way.
+    errnos.fill(errno, i, errno === ENOSPC || errno === EAGAIN ? requests.length : i + 1);
   };
   const step = (i: number) => errnos[i] === 0 && attempt(() => run(i), (errno) => fail(i, errno));
   return inLanes(fs.clock, requests.length, step, lanes);
@@ -63,12 +62,17 @@ function numberEach<T>(
 
 export async function lookupNames(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
   const batch = await receiveBatch(fs, rq, (input) => ({ dir: input.u64(), name: input.bytes() }));
-  await numberEach(fs, rq, batch, (op, { dir, name }) => {
+  const lookup = (op: Op, dir: number, name: Uint8Array) => {
     checkGivenName(name);
     const parent = numberedInode(op, fs, dir, LOCK_READ);
     if (!parent.isDir) throw errnoError(ENOTDIR);
     return findEntry(op, fs, parent.lock, dir, name, direntHash(name))?.ino ?? 0;
-  });
+  };
+  await numberEach(
+    fs,
+    batch,
+    ({ dir, name }) => fs.runner.run((op) => lookup(op, dir, name), ROOT_CALLER, rq.cancel),
+  );
   return batch.reply(batch.requests.length);
 }
 
@@ -95,7 +99,13 @@ const decodeFields = (input: BatchReader): GivenFields => ({
   crtime: input.time(),
 });
 
-function decodeInode(input: BatchReader): GivenInode {
+function decodeData(input: BatchReader): Uint8Array | null {
+  const data = input.bytes();
+  if (data.length > MAX_BATCH_FILE_BYTES) throw errnoError(EINVAL);
+  return data.length === 0 ? null : data;
+}
+
+function decodeInode(input: BatchReader, callFlags: number): GivenInode {
   const dir = input.u64(), name = input.bytes(), flags = input.u32();
   if (flags > RETAINED) throw errnoError(EINVAL);
   return {
@@ -108,16 +118,23 @@ function decodeInode(input: BatchReader): GivenInode {
     dataVersion: input.big(),
     target: input.bytes(),
     xattrs: decodeXattrs(input),
+    data: callFlags & WITH_DATA ? decodeData(input) : null,
   };
 }
 
 export async function makeInodes(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
   requireCapability(fs, rq, CAP_DAC_OVERRIDE);
   requireWritableMount(rq);
-  const batch = await receiveBatch(fs, rq, decodeInode);
+  const batch = await receiveBatch(fs, rq, decodeInode, WITH_DATA);
+  const make = (inode: GivenInode) => {
+    const made = makeWholeInode(fs, inode, rq);
+    if (inode.data === null || !(made instanceof Promise)) return made;
+    // A caller who survives the signal that has ended a wait for space must learn what was made.
+    return made.catch((e) => Promise.reject(errnoOf(e) === EINTR ? errnoError(EAGAIN) : e));
+  };
   try {
     // One lane keeps the order of the input, in which the names will be listed.
-    await numberEach(fs, rq, batch, (op, inode) => makeWholeInode(op, fs, inode), 1);
+    await numberEach(fs, batch, make, 1);
   } finally {
     // The kernel keeps the sizes, link counts and times of directories, but no absent name.
     const dirs = [...new Set(batch.requests.map(({ dir }) => dir))];

@@ -106,6 +106,14 @@ export class Descriptor implements AsyncDisposable {
     return `/proc/self/fd/${this.fd}`;
   }
 
+  /** The same descriptor, for a call that may wait for hours. Close only the original, after that call. */
+  async inThread(): Promise<Descriptor> {
+    const { callInThread } = await import("../sys/call_threads.ts");
+    return this.#isClosed || this.#opened.calls === callInThread
+      ? this
+      : new Descriptor({ ...this.#opened, calls: callInThread });
+  }
+
   async #try(name: CallName, args: readonly CallArgument[]): Promise<number> {
     if (this.#isClosed) return -EBADF;
     if (args.some(hasNul)) return -EINVAL;

@@ -1,13 +1,15 @@
-/** A `Volume`'s calls for a restore by our ioctls, many names in one trip (format/ioctl_batch.ts). */
+/** A `Volume`'s calls for a restore or an import by our ioctls, many names in one trip (format/ioctl_batch.ts). */
 
-import { ENAMETOOLONG, ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
+import { EAGAIN, EINVAL, ENAMETOOLONG, ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
 import { IOC_FINISH_DIRECTORIES, IOC_LOOKUP_NAMES, IOC_MAKE_INODES } from "../../format/ioctl.ts";
 import {
   type BatchWriter,
+  MAX_BATCH_FILE_BYTES,
   MAX_MADE_XATTR_BYTES,
   MAX_MADE_XATTRS,
   NO_DATA_SEQ,
   RETAINED,
+  WITH_DATA,
 } from "../../format/ioctl_batch.ts";
 import { bytesOfText, printable } from "../../format/text.ts";
 import { errnoError, FsError } from "../io/errors.ts";
@@ -18,8 +20,9 @@ import type { DirectoryFields, Link, OwnFields, Volume, WholeInode } from "./vol
 export type MakingCalls = Pick<Volume, "lookupAll" | "make" | "finishDirectories">;
 type Results = (number | null | FsError)[];
 
-/** Of a request, without its name, target and attributes. */
-const INODE_BYTES = 100;
+/** Of a request, without its name, target, attributes and data. */
+const INODE_BYTES = 104;
+const NO_DATA = new Uint8Array(0);
 
 /** Null where the mount lacks them, as those of earlier releases do. */
 export async function batchMakingCalls(root: Descriptor): Promise<MakingCalls | null> {
@@ -28,18 +31,30 @@ export async function batchMakingCalls(root: Descriptor): Promise<MakingCalls | 
     for (const { parent, name } of links) input.u64(parent).text(name);
     return numbers(root, IOC_LOOKUP_NAMES, "look up", links, input);
   };
-  const make = (inodes: WholeInode[]) => {
+  const make = async (inodes: WholeInode[]) => {
     const input = writer(inodes.reduce((sum, inode) => sum + bytesOfInode(inode), 0));
-    for (const inode of inodes) putInode(input, inode);
-    return numbers(root, IOC_MAKE_INODES, "make", inodes.map(({ link }) => link), input);
+    const flags = inodes.some(hasData) ? WITH_DATA : 0;
+    for (const inode of inodes) {
+      putInode(input, inode);
+      if (flags === WITH_DATA) input.bytes(inode.online?.data ?? NO_DATA);
+    }
+    // Data can wait for space, which not even a blocking volume may do in its thread.
+    const caller = flags === WITH_DATA ? await root.inThread() : root;
+    return numbers(caller, IOC_MAKE_INODES, "make", inodes.map(({ link }) => link), input, flags);
   };
+  // Not asked at the start, since even an empty call needs the right to write.
+  let takesData: boolean | undefined;
+  const probe = () => call(root, IOC_MAKE_INODES, 0, writer(0), 0, WITH_DATA);
+  const bytesOf = (inode: WholeInode) =>
+    hasData(inode) && !takesData ? Infinity : bytesOfInode(inode);
   if (await lookup([]).catch(nullFor(ENOTTY)) === null) return null;
   return {
     lookupAll: (links) =>
       inBatches(links, bytesOfLink, lookup, () => Promise.resolve([errnoError(ENAMETOOLONG)])),
     async make(inodes) {
       if (inodes.length > 0 && await isReadOnly(root)) return inodes.map(() => errnoError(EROFS));
-      return inBatches(inodes, bytesOfInode, make, () => Promise.resolve([null]));
+      if (inodes.some(hasData)) takesData ??= await probe().catch(nullFor(EINVAL)) !== null;
+      return inBatches(inodes, bytesOf, make, () => Promise.resolve([null]));
     },
     async finishDirectories(dirs, mark) {
       if (dirs.length > 0 && await isReadOnly(root)) return dirs.map(() => errnoError(EROFS));
@@ -75,15 +90,18 @@ async function numbers(
   verb: string,
   links: readonly Link[],
   input: BatchWriter,
+  flags = 0,
 ): Promise<Results> {
-  const { out } = await call(root, command, links.length, input, 12 * links.length);
+  const { out } = await call(root, command, links.length, input, 12 * links.length, flags);
   const errnos = links.map(() => out.u32());
   return links.map(({ name }, i) => {
     const ino = out.u64(), errno = errnos[i];
-    if (errno === 0) return ino === 0 ? null : ino;
+    if (errno === 0 || errno === EAGAIN && flags === WITH_DATA) return ino === 0 ? null : ino;
     return new FsError(errno, `cannot ${verb} '${printable(name)}': ${errnoText(errno)}`);
   });
 }
+
+const hasData = ({ online }: WholeInode): boolean => online !== undefined;
 
 const hasExactTimes = ({ atime, mtime, ctime, crtime }: OwnFields): boolean =>
   [atime.sec, mtime.sec, ctime.sec, crtime.sec].every(Number.isSafeInteger);
@@ -93,14 +111,15 @@ const bytesOfLink = ({ name }: Link): number => 12 + 3 * name.length;
 
 /** At most; infinite for an inode that the call does not take. */
 function bytesOfInode(inode: WholeInode): number {
-  const { link, target = "", xattrs, offline } = inode;
+  const { link, target = "", xattrs, offline } = inode, data = inode.online?.data.length ?? 0;
   let bytes = 0;
   for (const [name, value, rest = ""] of xattrs) {
     bytes += 12 + 3 * (name.length + value.length + rest.length);
   }
   const fits = xattrs.length <= MAX_MADE_XATTRS && bytes <= MAX_MADE_XATTR_BYTES &&
-    Number.isSafeInteger(offline?.size ?? 0) && hasExactTimes(inode);
-  return fits ? bytesOfLink(link) + INODE_BYTES + 3 * target.length + bytes : Infinity;
+    Number.isSafeInteger(offline?.size ?? 0) && hasExactTimes(inode) &&
+    data <= MAX_BATCH_FILE_BYTES;
+  return fits ? bytesOfLink(link) + INODE_BYTES + 3 * target.length + bytes + data : Infinity;
 }
 
 function putFields(input: BatchWriter, fields: OwnFields): void {
@@ -109,10 +128,11 @@ function putFields(input: BatchWriter, fields: OwnFields): void {
 }
 
 function putInode(input: BatchWriter, inode: WholeInode): void {
-  const { link, offline, xattrs } = inode;
+  const { link, offline, online, xattrs } = inode;
   input.u64(link.parent).text(link.name).u32(inode.retention ? RETAINED : 0);
   putFields(input, inode);
-  input.u32(inode.rdev ?? 0).u64(offline?.size ?? 0).big(offline?.dataVersion ?? 0n);
+  input.u32(inode.rdev ?? 0).u64(online?.data.length ?? offline?.size ?? 0);
+  input.big((online ?? offline)?.dataVersion ?? 0n);
   input.text(inode.target ?? "").u32(xattrs.length);
   for (const [name, value, rest] of xattrs) {
     input.text(name).text(value + (rest ?? ""));

@@ -155,6 +155,8 @@ export interface WholeInode extends NewInode, OwnFields {
   readonly link: Link;
   readonly retention: boolean;
   readonly offline: InodeFields["offline"];
+  /** In place of `offline`: all data of a small file. It waits for space and obeys quotas, as a write does. */
+  readonly online?: { readonly data: Uint8Array; readonly dataVersion: bigint };
   /** Each name once. */
   readonly xattrs: readonly NewXattr[];
 }
@@ -270,7 +272,7 @@ export interface Volume {
   lookupAll(links: readonly Link[]): Promise<(number | null | FsError)[]>;
   /**
    * Makes each inode and its name in one step, inheriting nothing and replacing nothing (EEXIST).
-   * Null: nothing was done, since the mount cannot do that, or not with so many attributes.
+   * Null: nothing was done, since the mount cannot do that, or not with this data or so many attributes.
    */
   make(inodes: readonly WholeInode[]): Promise<(number | null | FsError)[]>;
   /**

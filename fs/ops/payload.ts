@@ -161,9 +161,7 @@ export class Placement {
   /** The dirty page of a block of which the payload covers a part. */
   #partialPage(block: number, blkno: number, fresh: boolean): Uint8Array {
     const { dirtyData, scratch } = this.#fs, wasDirty = dirtyData.has(blkno);
-    if (wasDirty && fresh) {
-      throw new CorruptError(`data block ${blkno} is in use, but was said to be free; run fsck`);
-    }
+    if (wasDirty && fresh) throw usedTwice(blkno);
     const page = dirtyData.edit(blkno);
     // A log that is appended to and synced would otherwise read its last block back each time.
     const end = (block + 1) * SM_SIZE;
@@ -175,6 +173,28 @@ export class Placement {
     // Behind the old end of the file the device may hold anything.
     return page.fill(0, Math.max(0, this.#h.inode.size - block * SM_SIZE));
   }
+}
+
+const usedTwice = (blkno: number) =>
+  new CorruptError(`data block ${blkno} is in use, but was said to be free; run fsck`);
+
+/** Apply: stores all data of a file without extents. The hold has a data block and an item for each block. */
+export function storeNewFile(op: Op, fs: Fs, extents: FileExtents, data: Uint8Array): void {
+  const { dirtyData } = fs, blocks = blocksOf(data.length);
+  for (let b = 0, after = 0; b < blocks;) {
+    const { blkno, len } = fs.trans.allocData(op, blocks - b, after);
+    const part = data.subarray(b * SM_SIZE, (b + len) * SM_SIZE);
+    const whole = Math.floor(part.length / SM_SIZE);
+    extents.set(b, len, blkno, 0);
+    if (whole > 0) dirtyData.store(blkno, part.subarray(0, whole * SM_SIZE));
+    if (whole < len) {
+      if (dirtyData.has(blkno + whole)) throw usedTwice(blkno + whole);
+      dirtyData.edit(blkno + whole).fill(0).set(part.subarray(whole * SM_SIZE));
+    }
+    b += len;
+    after = blkno + len;
+  }
+  dirtyData.writeBehind();
 }
 
 function storeWhole({ dirtyData }: Fs, blkno: number, data: Uint8Array, payload: Payload): void {

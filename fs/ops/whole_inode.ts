@@ -1,11 +1,12 @@
 /**
- * For a restore: makes an inode with its name, fields, offline size and attributes in one operation,
- * and gives a directory its own fields once it is filled.
+ * For a restore or an import: makes an inode with its name, fields, attributes and its offline size or its
+ * data in one operation, and gives a directory its own fields once it is filled.
  *
  * Invariants:
  * - All of it is in one transaction, so no crash and no other node sees a part of it.
- * - Nothing comes from the directory or the caller: no default ACL, group, project or umask. No quota
- *   is asked, since the inode existed before.
+ * - Nothing comes from the directory or the caller: no default ACL, group, project or umask.
+ * - Data passes the throttle and the quotas of the file's owners, as a write does. Nothing else asks a
+ *   quota, since the inode existed before.
  */
 
 import { encodeAcl, equivalentMode, isMinimal } from "../../format/acl.ts";
@@ -13,6 +14,7 @@ import {
   DIRENT_FIRST_POS,
   INODE_FLAG_RETENTION,
   LINK_MAX,
+  QUOTA_OP_DATA,
   SEF_OFFLINE,
   SM_SIZE,
   SYMLINK_MAX_SIZE,
@@ -27,8 +29,10 @@ import {
   startsWith,
   XATTR_NAME_ACL_ACCESS,
 } from "../../format/xattr_tags.ts";
+import { ROOT_CALLER } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
-import type { Op } from "../engine/op.ts";
+import type { Cancel, Op } from "../engine/op.ts";
+import type { SpaceRequest } from "../engine/write_throttle.ts";
 import { errnoError } from "../io/errors.ts";
 import { gatherChmod, givenAcl } from "./acl.ts";
 import { addLink, checkName, findEntry, gatherAddLink } from "./entries.ts";
@@ -42,6 +46,8 @@ import {
   nextInode,
   storeTarget,
 } from "./names.ts";
+import { awaitRoom, storeNewFile } from "./payload.ts";
+import { SpaceWait, withSpace } from "./space_waits.ts";
 import { gatherFirstXattrs, type NamedValue } from "./xattr.ts";
 import { getRawXattr, zeroedBytes } from "./xattr_items.ts";
 
@@ -71,8 +77,9 @@ export interface GivenInode {
   /** As it is stored. */
   readonly rdev: number;
   readonly retention: boolean;
-  /** All of it is offline. */
   readonly size: number;
+  /** Of that size. Null: all of the file is offline. */
+  readonly data: Uint8Array | null;
   readonly dataVersion: bigint;
   /** Empty unless it is a symbolic link. */
   readonly target: Uint8Array;
@@ -83,6 +90,8 @@ const DEVICES = [linux.S_IFCHR, linux.S_IFBLK];
 const TYPES = [linux.S_IFREG, linux.S_IFDIR, linux.S_IFLNK, linux.S_IFIFO, linux.S_IFSOCK];
 /** An inode's own and its index items. */
 const INODE_ITEMS = 5;
+/** What the throttle knows a file by that has no number yet. */
+const NO_INO = 0;
 const NO_ID = 0xffff_ffff;
 const DOT = 0x2e, SLASH = 0x2f;
 
@@ -105,7 +114,8 @@ function check(fs: Fs, given: GivenInode): void {
   if (
     !(DEVICES.includes(type) || TYPES.includes(type) && given.rdev === 0) ||
     (isReg(mode) ? size > 0 && dataVersion === 0n : size > 0 || dataVersion > 0n || retention) ||
-    isLnk(mode) !== target.length > 0 || target.includes(0)
+    isLnk(mode) !== target.length > 0 || target.includes(0) ||
+    (given.data?.length ?? size) !== size
   ) throw errnoError(EINVAL);
   if (target.length + 1 > SYMLINK_MAX_SIZE) throw errnoError(ENAMETOOLONG);
   if (fs.fmtVers < 2 && retention) throw errnoError(EOPNOTSUPP);
@@ -168,15 +178,31 @@ function fillNewInode(inode: Inode, given: GivenInode, mode: number): void {
 }
 
 /** Returns the inode's number, and counts no lookup. EEXIST if the name is taken. */
-export function makeWholeInode(op: Op, fs: Fs, given: GivenInode): number {
+export function makeWholeInode(
+  fs: Fs,
+  given: GivenInode,
+  { id, caller, cancel }: Omit<SpaceRequest, "ino"> & { readonly cancel?: Cancel },
+): number | Promise<number> {
   check(fs, given);
-  const { dir, name } = given, isSubdir = isDir(given.fields.mode);
+  const attempt = (hasTurn: boolean) =>
+    fs.runner.run((op) => makeOnce(op, fs, given, hasTurn), ROOT_CALLER, cancel);
+  return withSpace<number>(fs, { ino: NO_INO, id, caller }, attempt);
+}
+
+function makeOnce(op: Op, fs: Fs, given: GivenInode, hasTurn: boolean): number | SpaceWait {
+  const { dir, name, data } = given, isSubdir = isDir(given.fields.mode);
+  const blocks = Math.ceil(given.size / SM_SIZE), dataBlocks = data === null ? 0 : blocks;
+  if (data !== null) awaitRoom(op, fs);
   const parent = lockDirectory(op, fs, dir), hash = direntHash(name);
   if (findEntry(op, fs, parent.lock, dir, name, hash) !== null) throw errnoError(EEXIST);
   if (isSubdir && parent.inode.nlink >= LINK_MAX) throw errnoError(EMLINK);
+  if (data !== null) {
+    const { project: proj, uid, gid } = given.fields, bytes = blocks * SM_SIZE;
+    if (fs.quota.applies(op)) fs.quota.check(op, { op: QUOTA_OP_DATA, proj, uid, gid });
+    if (!hasTurn && !fs.throttle.allows(NO_INO, bytes)) return new SpaceWait(bytes);
+  }
   const h = nextInode(op, fs, isSubdir), link = newLink(parent, hash, h);
   gatherAddLink(op, fs, link, true);
-  const blocks = Math.ceil(given.size / SM_SIZE);
   const extents = blocks === 0 ? null : new FileExtents(op, fs, h, 0, blocks);
   const stored = storedForm(fs, given, op.transSeq());
   const xattrs = gatherFirstXattrs(op, fs, h, stored.xattrs);
@@ -185,13 +211,16 @@ export function makeWholeInode(op: Op, fs: Fs, given: GivenInode): number {
   h.size = h.inode.size;
   const t = gatherUpdate(op, fs, [{ h: parent, dataSeq: false }, { h, dataSeq: true }], {
     allocating: true,
-    items: CREATE_ITEMS + xattrs.items,
+    dataBlocks,
+    // Where free space is in pieces, each block is an extent.
+    items: CREATE_ITEMS + xattrs.items + dataBlocks,
   });
 
   op.apply();
   fs.inos.take(isSubdir);
   h.inode.dataSeq = t;
-  extents?.set(0, blocks, 0, SEF_OFFLINE);
+  if (data !== null) storeNewFile(op, fs, extents!, data);
+  else extents?.set(0, blocks, 0, SEF_OFFLINE);
   extents?.account();
   xattrs.apply();
   writeInode(op, fs, h, t);

@@ -391,6 +391,25 @@ for i in range(1, 1100, 2): os.pwrite(fd, b"x", i * 4096)'; truncate -s +8192 sp
     }]);
   },
 
+  async "a run of files is made with its data, and a bad one fails alone"(m, v) {
+    const parent = await m.create(top("run"), { mode: L.S_IFDIR | 0o755 });
+    const inodes = [1, 4096, 9000, 9000, 1 << 20, (1 << 20) - 1, (1 << 20) + 1].map((size) =>
+      whole({ parent, name: `${size}` }, { online: { data: random(size), dataVersion: 7n } })
+    );
+    const made = await m.make(inodes);
+    if (m.referenceCalls) return assert.deepEqual(made, inodes.map(() => null));
+    assert.deepEqual([errnos(made), made[6]], [[0, 0, 0, E.EEXIST, 0, 0, 0], null]);
+    for (const i of [0, 1, 2, 4, 5]) {
+      const { data } = inodes[i].online!, info = await describe(m, made[i] as number);
+      assert.deepEqual(await Deno.readFile(`${v.mnt}/run/${data.length}`), data);
+      assert.deepEqual([info.dataVersion, info.offlineBlocks, info.mtime], [
+        7n,
+        0,
+        inodes[i].mtime,
+      ]);
+    }
+  },
+
   async "a marked directory is finished once, and the kernel sees it"(m, v) {
     const ino = await m.create(top("marked"), { mode: L.S_IFDIR | 0o700 });
     await m.change([{ ino, set: [[HIDDEN, ""], ["system.posix_acl_access", ACL]] }]);

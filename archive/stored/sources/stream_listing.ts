@@ -17,6 +17,7 @@ import { SpoolError, survivable } from "../../base/errors.ts";
 import type {
   Ending,
   Listed,
+  MemberData,
   SourceEntry,
   SourceFile,
   SourceListing,
@@ -31,14 +32,14 @@ import type { HardLink, Member, Packed } from "./packed.ts";
 import { pathOf } from "./tar_entries.ts";
 import { bagTopsIn, Named, type Names, traitsOfMember } from "./tar_listing.ts";
 
-type Data = NonNullable<SourceEntry["data"]>;
-
 const READ_BYTES = 1 << 20;
 /** The files by which a bag is checked. They are kept in the spool. */
 const OF_A_BAG = /^([^/]+\/)?(bagit|(tag)?manifest-\w+)\.txt$/;
 const NOTHING_TO_CLOSE = { [Symbol.asyncDispose]: () => Promise.resolve() };
 
-const dataOf = ({ ranges, size, chunks }: Pick<Member, "ranges" | "size" | "chunks">): Data => ({
+const dataOf = (
+  { ranges, size, chunks }: Pick<Member, "ranges" | "size" | "chunks">,
+): MemberData => ({
   ranges,
   open() {
     const all = chunks(), bytes = new Bytes(all);
@@ -55,7 +56,7 @@ const dataOf = ({ ranges, size, chunks }: Pick<Member, "ranges" | "size" | "chun
   },
 });
 
-const GONE_BY: Data = {
+const GONE_BY: MemberData = {
   ranges: [],
   open() {
     throw new FsError(EINVAL, "it is a hard link to a member that was not imported");
@@ -81,8 +82,10 @@ export class StreamListing extends Named implements SourceListing {
   ) {
     super(names);
     this.#tables = this.#held.use(new Tables(env.spool));
-    // The members that the first reading has met, and those that the second has met so far.
+    // The members that the first reading has met, the names that a later member repeats or links to, and the
+    // members with such names that the second reading has met so far.
     this.#tables.define(`CREATE TABLE names(path TEXT PRIMARY KEY, entry) WITHOUT ROWID;
+      CREATE TABLE recurring(path TEXT PRIMARY KEY) WITHOUT ROWID;
       CREATE TABLE passed(path TEXT PRIMARY KEY, entry) WITHOUT ROWID`);
   }
 
@@ -136,11 +139,12 @@ export class StreamListing extends Named implements SourceListing {
         : "linkTo" in one
         ? this.#linked(packed, one, table)
         : one;
-      if ("problem" in listed) {
+      if ("problem" in listed || table === "passed" && !this.#recurs(listed.path)) {
         yield listed;
         continue;
       }
       const { path, inode } = listed, earlier = this.#named(table, path);
+      if (earlier !== null) this.#noteRecurring(path);
       const contents = "fields" in one ? one.contents : undefined;
       const areOfZip = contents !== undefined && earlier?.contents !== undefined;
       // Unlike tar, zip never appends a newer version: such members are two files, as from a cloud drive.
@@ -150,7 +154,7 @@ export class StreamListing extends Named implements SourceListing {
       }
       const text = JSON.stringify({ ...listed, data: undefined, contents });
       this.#tables.run(`REPLACE INTO ${table} VALUES(?, ?)`, escaped(path), text);
-      yield {
+      yield earlier === null && table === "names" ? listed : {
         ...listed,
         replacesMember: !areOfZip && !!earlier?.location?.size && earlier.inode !== inode,
         isSuperseded: table === "passed" && this.#named("names", path)?.inode !== inode,
@@ -188,7 +192,7 @@ export class StreamListing extends Named implements SourceListing {
     }
   }
 
-  #keptData(at: number, size: number): Data {
+  #keptData(at: number, size: number): MemberData {
     const kept = this.#kept!;
     async function* chunks() {
       for (let done = 0; done < size; done += READ_BYTES) {
@@ -204,6 +208,7 @@ export class StreamListing extends Named implements SourceListing {
     try {
       const path = pathOf(name), entry = this.#named(table, pathOf(linkTo));
       if (entry?.inode !== undefined) {
+        this.#noteRecurring(entry.path);
         return { ...entry, path, ...entry.location && { data: GONE_BY } };
       }
       throw new FsError(EINVAL, `it is a hard link to ${linkTo}, which is no earlier file`);
@@ -211,6 +216,14 @@ export class StreamListing extends Named implements SourceListing {
       if (!(e instanceof FsError) || e instanceof SpoolError) throw e;
       return { where: `${packed.name}: ${name}`, name, problem: e.message };
     }
+  }
+
+  #noteRecurring(path: string): void {
+    this.#tables.run("INSERT OR IGNORE INTO recurring VALUES(?)", escaped(path));
+  }
+
+  #recurs(path: string): boolean {
+    return this.#tables.lists("SELECT 1 FROM recurring WHERE path = ?", escaped(path)).length > 0;
   }
 
   #named(table: string, path: string): SourceEntry & Pick<Member, "contents"> | null {

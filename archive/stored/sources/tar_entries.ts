@@ -43,6 +43,8 @@ function refuse(why: string): never {
 
 /** From the root of what is imported, as tar unpacks it: a slash at its beginning is dropped. */
 export function pathOf(given: string): string {
+  const plain = given.startsWith("./") ? given.slice(2) : given;
+  if (!/(^|\/)\.{0,2}(\/|$)/.test(plain)) return plain;
   const names = given.split("/").filter((name) => name !== "" && name !== ".");
   if (names.includes("..")) refuse(`the name ${given} has .. in it`);
   return names.join("/");

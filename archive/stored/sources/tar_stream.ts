@@ -35,6 +35,7 @@ export interface Stream extends Pick<Packed, "name" | "identity"> {
   readonly size: number | null;
   /** No other one is unpacked before it. */
   readonly isFirst: boolean;
+  /** Each has its own memory, so parts of it can be kept. */
   chunks(): AsyncIterable<Uint8Array>;
 }
 
@@ -84,7 +85,7 @@ async function readAt(bytes: Bytes, offset: number, length: number): Promise<Uin
   if (offset < bytes.position) throw new FsError(EINVAL, "its data has gone by");
   await bytes.pass(offset - bytes.position, () => {});
   if (length === TAR_BLOCK && await bytes.isAtEnd()) throw lacksEnd(offset);
-  return (await bytes.take(length)).slice();
+  return await bytes.take(length);
 }
 
 export class TarStream implements Packed {

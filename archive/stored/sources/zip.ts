@@ -30,6 +30,8 @@ const OPTIONS = {
   checkLocalFilename: true,
   extractAppendedData: true,
 } as const;
+/** One read of this size serves the headers and data of many small members. */
+const WINDOW_BYTES = 64 << 10;
 /** A gap of this size holds a data descriptor or a marker, but no member. */
 const MOST_GAP_BYTES = 24;
 /** How the program of a self-extracting file begins: on Windows, on Linux, or as a script. */
@@ -46,8 +48,11 @@ const REFUSALS = new Map([
 ]);
 /** The library reads and checks a member's local header before it looks at this signal. */
 const BEFORE_DATA = AbortSignal.abort();
+const NEVER_WRITTEN = new WritableStream();
 
 class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
+  #window: { offset: number; bytes: Uint8Array } = { offset: 0, bytes: new Uint8Array(0) };
+
   static async open(path: string): Promise<FileReader> {
     const file = await openFile(path, { flags: TO_READ, blocking: true });
     return Object.assign(new FileReader(file), { size: (await file.stat()).size });
@@ -58,6 +63,17 @@ class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
   }
 
   override async readUint8Array(offset: number, length: number): Promise<Uint8Array> {
+    if (length > WINDOW_BYTES / 4) return await this.#read(offset, length);
+    let window = this.#window;
+    if (offset < window.offset || offset + length > window.offset + window.bytes.length) {
+      // A bad block must fail only the member that has it.
+      const bytes = await this.#read(offset, WINDOW_BYTES).catch(() => this.#read(offset, length));
+      window = this.#window = { offset, bytes };
+    }
+    return window.bytes.subarray(offset - window.offset, offset - window.offset + length);
+  }
+
+  async #read(offset: number, length: number): Promise<Uint8Array> {
     const bytes = new Uint8Array(
       offset < 0 ? 0 : Math.max(0, Math.min(length, this.size - offset)),
     );
@@ -103,7 +119,9 @@ export class ZipFile implements Packed {
       phase.count++;
       const name = nameOf(entry), { offset: at, uncompressedSize: size } = entry;
       const problem = (problem: string) => ({ where: `${this.name}: ${name}`, name, problem });
-      const fields = await readLocalHeader(entry).then(() => fieldsOf(entry)).catch(survivable);
+      const fields = await readLocalHeader(entry).then(() => fieldsOf(entry, file)).catch(
+        survivable,
+      );
       const end = (entry.localDirectory?.dataOffset ?? at) + entry.compressedSize;
       tables.run("INSERT INTO spans VALUES(?, ?)", at, end);
       if (fields instanceof FsError) {
@@ -114,7 +132,7 @@ export class ZipFile implements Packed {
       const chunks = async function* () {
         if (unpacked + size > limit) throw overLimit(name, limit);
         unpacked += size;
-        yield* dataOf(entry);
+        yield* dataOf(entry, file);
       };
       const contents = `${size} ${entry.crc32}`;
       yield { fields, at, size, contents, ranges: [{ offset: 0, length: size }], chunks };
@@ -155,6 +173,6 @@ export class ZipFile implements Packed {
 }
 
 async function readLocalHeader(entry: zip.FileEntry): Promise<void> {
-  await entry.getData(new zip.Uint8ArrayWriter(), { passThrough: true, signal: BEFORE_DATA })
+  await entry.getData(NEVER_WRITTEN, { passThrough: true, signal: BEFORE_DATA })
     .catch((e) => e === BEFORE_DATA.reason || Promise.reject(asDamage(e)));
 }

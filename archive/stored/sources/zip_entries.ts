@@ -1,8 +1,8 @@
 /** What an entry of a zip file's central directory means: its name, its fields and its checked data. */
 
 import { Buffer } from "node:buffer";
-import { crc32 } from "node:zlib";
-import type { FileEntry } from "@zip.js/zip.js";
+import { crc32, inflateRawSync } from "node:zlib";
+import type { FileEntry, Reader } from "@zip.js/zip.js";
 import { EINVAL } from "../../../format/errno.ts";
 import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG } from "../../../format/linux.ts";
 import { textOfBytes } from "../../../format/text.ts";
@@ -25,6 +25,10 @@ const OTHER_METHODS: Readonly<Record<number, string>> = {
   97: "WavPack",
 };
 
+const STORED = 0, DEFLATE = 8, SMALL_BYTES = 1 << 20;
+
+type ZipBytes = Pick<Reader<unknown>, "readUint8Array">;
+
 const isOfUnix = ({ versionMadeBy }: FileEntry): boolean => UNIX.includes(versionMadeBy >> 8);
 
 /** Whether the name is in a code page. A zip file does not say in which, and 437 is the standard's. */
@@ -45,7 +49,7 @@ function timeOf(date: Date): Time {
 }
 
 /** Call it after the local header was read, which can have the owner. Throws why it has no place. */
-export async function fieldsOf(entry: FileEntry): Promise<Member["fields"]> {
+export async function fieldsOf(entry: FileEntry, file: ZipBytes): Promise<Member["fields"]> {
   const name = nameOf(entry), path = pathOf(name), size = entry.uncompressedSize;
   const stored = isOfUnix(entry) ? entry.externalFileAttributes >>> 16 : 0;
   const isDirectory = name.endsWith("/") || entry.directory && size === 0;
@@ -59,7 +63,7 @@ export async function fieldsOf(entry: FileEntry): Promise<Member["fields"]> {
   }
   // Nobody else reads an empty member, and its size is only a claim.
   const isRead = type === S_IFLNK || size === 0 && entry.compressedSize > 0 && !entry.encrypted;
-  const text = isRead ? textOfBytes(Buffer.concat(await Array.fromAsync(dataOf(entry)))) : "";
+  const text = isRead ? textOfBytes(Buffer.concat(await Array.fromAsync(dataOf(entry, file)))) : "";
   const usual = isDirectory ? 0o777 : entry.externalFileAttributes & DOS_READ_ONLY ? 0o444 : 0o666;
   const rights = type === S_IFLNK ? 0o777 : stored === 0 ? usual & ~Deno.umask() : stored & 0o7777;
   const [uid, gid] = [entry.uid, entry.gid].map((id) => id === NO_ID ? undefined : id);
@@ -111,9 +115,20 @@ async function* alone(entry: FileEntry) {
   yield Buffer.from("PK\x05\x06".padEnd(22, "\0"));
 }
 
-function unpacked(entry: FileEntry): AsyncIterable<Uint8Array> {
+/** For a small member, which takes less time to unpack than the library's streams take to set up. */
+async function* inOneCall(entry: FileEntry, file: ZipBytes) {
+  const packed = await file.readUint8Array(entry.localDirectory!.dataOffset!, entry.compressedSize);
+  const room = Math.max(64, entry.uncompressedSize + 1);
+  yield entry.compressionMethod === STORED
+    ? packed
+    : inflateRawSync(packed, { chunkSize: room, maxOutputLength: room });
+}
+
+function unpacked(entry: FileEntry, file: ZipBytes): AsyncIterable<Uint8Array> {
   const method = entry.compressionMethod, advice = "unpack the zip file, and import that directory";
   if (entry.encrypted) throw new FsError(EINVAL, `it needs a password: ${advice}`);
+  const isSmall = Math.max(entry.compressedSize, entry.uncompressedSize) <= SMALL_BYTES;
+  if (isSmall && (method === STORED || method === DEFLATE)) return inOneCall(entry, file);
   if (BY_LIBRARY.includes(method)) return fromLibrary(entry, false);
   if (BY_BSDTAR.includes(method)) return outputOf(["bsdtar", "-xOf", "-"], alone(entry));
   const name = OTHER_METHODS[method] ?? method;
@@ -121,10 +136,10 @@ function unpacked(entry: FileEntry): AsyncIterable<Uint8Array> {
 }
 
 /** The last chunk comes only after all have had the size and the CRC of the central directory. */
-export async function* dataOf(entry: FileEntry): AsyncGenerator<Uint8Array, void> {
+export async function* dataOf(entry: FileEntry, file: ZipBytes): AsyncGenerator<Uint8Array, void> {
   let last: Uint8Array | undefined, bytes = 0, crc = 0;
   try {
-    for await (const chunk of unpacked(entry)) {
+    for await (const chunk of unpacked(entry, file)) {
       if (chunk.length === 0) continue;
       if ((bytes += chunk.length) > entry.uncompressedSize) break;
       if (last) yield last;

@@ -48,7 +48,7 @@ const TRIES = 10;
 /** All but ctime, which each later step would move. */
 const changesOf = (
   { mode, uid, gid, atime, mtime, crtime, project }: OwnFields,
-): InodeFields & Pick<OwnFields, "project" | "crtime"> => ({
+): InodeFields & Required<Pick<InodeFields, "owner" | "project" | "crtime">> => ({
   owner: { uid, gid },
   ...(mode & S_IFMT) !== S_IFLNK && { mode: mode & 0o7777 },
   times: { atime, mtime },
@@ -132,11 +132,13 @@ export class Workshop {
       await volume.remove(link).catch(survivable);
       throw e;
     };
+    const { project, crtime, owner, ...usual } = changesOf(inode);
+    // A project and a crtime cost an ioctl. A file that is filled is born now, and all in this directory has
+    // no project. Its owners come before its data, which their quotas may refuse.
+    if (filling?.fill) await volume.setFields(ino, { owner, ...project !== 0n && { project } });
     const more = await filling?.fill?.(link, ino).catch(discard);
-    const { project, crtime, ...usual } = changesOf(inode);
-    // These cost an ioctl. A file that is filled is born now, and all in this directory has no project.
-    const rare = filling?.fill && project === 0n ? {} : { project, crtime };
-    await volume.setFields(ino, { ...offline && { offline }, ...usual, ...rare });
+    const rest = filling?.fill ? {} : { owner, project, crtime };
+    await volume.setFields(ino, { ...offline && { offline }, ...usual, ...rest });
     // Attributes follow the owner, whose change would remove capabilities.
     const dataSeq = offline ? (await describeOne(volume, ino)).dataSeq : 0;
     const set = [...inode.xattrs, ...more ?? []].map((xattr) =>

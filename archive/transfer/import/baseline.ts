@@ -91,7 +91,7 @@ export const baselineOf = (
   import: nr,
   names: [hashOf(path)],
   ...aspectsOf(record),
-  revision: revision?.map((part) => hashOf(part)),
+  revision: revision?.map((part) => part === "" ? EXACT : hashOf(part)),
   isMountPoint: isMountPoint || undefined,
 });
 

@@ -125,7 +125,7 @@ export class Directories {
         found[i] = null;
       }
     }
-    const made = await making.make(
+    const made = await making.makeDirectories(
       reachable.filter((_, i) => found[i] === null).map((dir) => {
         const inode = { ...newDirectory(dir.link, dir.fields, now), project: dir.project };
         const baseline = this.#baselineOf(dir);

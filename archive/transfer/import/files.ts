@@ -9,30 +9,19 @@
 
 import { S_IFMT } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { InodeInfo, WholeInode } from "../../../fs/live/volume.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { survivable } from "../../base/errors.ts";
 import type { SourceListing } from "../../base/import_source.ts";
 import type { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
-import { newFile } from "../build/new_inodes.ts";
 import { differenceOf } from "../build/taken_names.ts";
 import { Imports } from "../../stored/state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../../stored/state/inodes.ts";
-import {
-  IMPORTED_VERSION,
-  importTag,
-  madeTag,
-  type Origin,
-  originAttributes,
-  originOf,
-  overwrittenTag,
-} from "../../stored/state/origin.ts";
-import { withPinOf } from "../../stored/state/pins.ts";
+import { importTag, type Origin, originOf, overwrittenTag } from "../../stored/state/origin.ts";
 import { trustedStamp } from "../../stored/state/stamp.ts";
 import {
   type Baseline,
   baselineAt,
-  baselineAttribute,
   changesOf,
   hasAccessOf,
   hasSide,
@@ -45,9 +34,9 @@ import {
 } from "./baseline.ts";
 import type { Deletions } from "./deletions.ts";
 import { CONFLICT, type Making, type WantedFile } from "./making.ts";
+import { makeFiles } from "./new_files.ts";
 import { hasContentsOf } from "./rewrites.ts";
 import type { Survey } from "./survey.ts";
-import { unpack } from "./unpacking.ts";
 
 const OTHER_CONTENTS = "exists with other contents, and was left as it is";
 const NO_COPY_YET =
@@ -61,19 +50,6 @@ const OVERWRITTEN =
 interface First {
   readonly ino: number;
   readonly origin: Origin | null;
-}
-
-function inodeOf({ link, record, origin, baseline, data, predecessor }: WantedFile): WholeInode {
-  const plain = newFile(link, { record, pieces: [] }, true);
-  const inode = predecessor ? { ...plain, xattrs: withPinOf(predecessor, plain.xattrs) } : plain;
-  if (origin === null) {
-    const made = [madeTag(baseline.import), "0"] as const;
-    return { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline), made] };
-  }
-  if (data !== undefined) return inode;
-  const offline = { size: origin.size, dataVersion: IMPORTED_VERSION };
-  const own = baselineAttribute({ ...baseline, version: `${IMPORTED_VERSION}` });
-  return { ...inode, offline, xattrs: [...inode.xattrs, own, ...originAttributes(origin)] };
 }
 
 const haveSameChecksums = (a: Origin | null, b: Origin): boolean =>
@@ -130,11 +106,7 @@ export class Files {
       if (due instanceof FsError) making.fail(file.path, due);
       else if (due !== null) missing.push(due);
     }
-    const made = missing.some(({ data }) => data !== undefined)
-      ? await Array.fromAsync(missing, (file) => unpack(making, file, inodeOf(file)))
-      : await making.make(missing.map(inodeOf), (i) => missing[i].path);
-    for (const [i, ino] of made.entries()) {
-      const file = missing[i];
+    for await (const [file, ino] of makeFiles(making, missing)) {
       if (ino instanceof FsError) making.fail(file.path, ino);
       if (typeof ino !== "number") continue;
       this.onChange(file.path);

@@ -9,7 +9,6 @@
  */
 
 import { Buffer } from "node:buffer";
-import { setImmediate } from "node:timers/promises";
 import { EBUSY, EINVAL, ENOENT } from "../../../format/errno.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -40,6 +39,7 @@ import { identify, Sampler } from "./identity.ts";
 import { ListChecks } from "./list_checks.ts";
 import { ListedPaths } from "./listed_paths.ts";
 import { type ImportCounts, type ImportEvent, Making, type WantedFile } from "./making.ts";
+import { runsOf } from "./runs.ts";
 import { Survey } from "./survey.ts";
 
 export interface ImportRequest {
@@ -58,14 +58,7 @@ export interface ImportRequest {
   readonly dryRun: boolean;
 }
 
-const BATCH = 1024, BATCH_CHARS = 8 << 20;
-const ENTRIES_PER_PAUSE = 16;
 const MAX_NAMED_XATTRS = 20;
-
-const charsOf = (one: Listed): number =>
-  "xattrs" in one
-    ? one.xattrs.reduce((sum, [name, value]) => sum + name.length + value.length, one.path.length)
-    : 0;
 
 /** Whether an ACL of NFSv4, as XDR or as text, keeps out somebody whom the mode may admit. */
 function hasDenial([name, value]: readonly [string, string]): boolean {
@@ -82,19 +75,6 @@ function hasDenial([name, value]: readonly [string, string]): boolean {
     if (bytes.readUInt32BE(at) === 1 && !/^(OWNER|GROUP|EVERYONE)@$/.test(who)) return true;
   }
   return false;
-}
-
-async function* batchesOf(entries: AsyncIterable<Listed>): AsyncIterable<Listed[]> {
-  let batch: Listed[] = [], chars = 0;
-  for await (const one of entries) {
-    // A listing may make its calls in this thread, and the mount's replies must get through.
-    if (batch.push(one) % ENTRIES_PER_PAUSE === 0) await setImmediate();
-    const hasData = "data" in one && one.location!.size > 0;
-    if (!hasData && batch.length < BATCH && (chars += charsOf(one)) < BATCH_CHARS) continue;
-    yield batch;
-    [batch, chars] = [[], 0];
-  }
-  yield batch;
 }
 
 class Importer {
@@ -155,17 +135,18 @@ class Importer {
       namesIn: (dir) => this.survey.dueIn(dir),
     };
     using phase = monitor.begin("importing", "path");
-    // The mount makes one batch while the next is listed.
+    const runs = runsOf(listing.entries(selection), listing.kind === "stream", this.#isExcluded);
+    // The mount makes one run while the next is listed.
     let adding = Promise.resolve();
     try {
-      for await (const batch of batchesOf(listing.entries(selection))) {
+      for await (const { entries, needsStream } of runs) {
         await adding;
         signal.throwIfAborted();
         phase.count = making.counts.imported + making.counts.present;
-        if (this.#sample(batch)) await onSample();
-        adding = this.#add(batch);
+        if (this.#sample(entries)) await onSample();
+        adding = this.#add(entries);
         adding.catch(() => {}); // Thrown where it is awaited.
-        if (listing.kind === "stream") await adding;
+        if (needsStream) await adding;
       }
     } finally {
       await adding;
@@ -249,13 +230,9 @@ class Importer {
       const record = { ...file.record, project: this.#directories.projectOf(file.path) };
       return link === null ? [] : [{ ...file, link, record }];
     });
-    // A member of a stream can replace the one before it.
-    const isStream = this.request.listing.kind === "stream";
     const { counts } = making, settled = () => counts.imported + counts.updated + counts.present;
     const before = settled();
-    for (const part of isStream ? placed.map((file) => [file]) : [placed]) {
-      await this.#files.add(part);
-    }
+    await this.#files.add(placed);
     this.#counted.inVolume += settled() - before;
     for (const { endOf, digest } of ends) {
       const path = join(to, endOf), ino = this.#directories.inoOf(path);

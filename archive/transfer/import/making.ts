@@ -250,15 +250,12 @@ export class Making {
     return ino === null ? null : await describeOne(volume, ino);
   }
 
-  /** `pathOf` names an inode whose attributes are refused. Directories get theirs when they are finished. */
-  async make(
-    inodes: readonly WholeInode[],
-    pathOf?: (i: number) => string,
-  ): Promise<(number | FsError)[]> {
+  /** They get the source's attributes when they are finished. */
+  async makeDirectories(inodes: readonly WholeInode[]): Promise<(number | FsError)[]> {
     const { workshop } = this, made: (number | FsError)[] = [];
     if (workshop === null || inodes.length === 0) return inodes.map(() => IMAGINED);
     for (const [i, result] of (await this.archive.volume.make(inodes)).entries()) {
-      const onRefusal = (why: string, ino: number) => this.refused(pathOf?.(i) ?? null, ino, why);
+      const onRefusal = (why: string, ino: number) => this.refused(null, ino, why);
       made.push(
         needsSteps(result)
           ? await workshop.makeInSteps(inodes[i], onRefusal).catch(survivable)

@@ -197,6 +197,15 @@ function make(disk: ModelDisk, inode: WholeInode): number {
   const { link, uid, gid, atime, mtime, ctime, crtime, project, retention, offline } = inode;
   const ino = disk.create(link, inode), node = disk.edit(ino);
   if (offline) setFields(disk, ino, { offline });
+  if (inode.online) {
+    try {
+      disk.write(ino, 0, inode.online.data);
+    } catch (e) {
+      disk.remove(link);
+      throw e;
+    }
+    node.dataVersion = inode.online.dataVersion;
+  }
   for (const xattr of inode.xattrs) node.xattrs.set(xattr[0], valueOf(xattr, node.dataSeq));
   Object.assign(node, { uid, gid, atime, mtime, ctime, crtime, project, retention });
   return ino;

@@ -20,6 +20,7 @@ import { setXattr } from "../../../fs/ops/xattr.ts";
 import { write } from "../../../fs/ops/data.ts";
 import { LocalCluster, settle } from "../../helpers/local_cluster.ts";
 import { LocalFs, newLocalFs } from "../../helpers/local_fs.ts";
+import { makeFile } from "../../helpers/whole_files.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 
 const b = (s: string): Uint8Array => new TextEncoder().encode(s);
@@ -94,6 +95,20 @@ Deno.test("quotas: creation is refused while the total has reached the limit", a
   // Links are free.
   await m.run((op, fs) => link(op, fs, f, 1, b("link")), as(5));
   await m.run((op, fs) => setXattr(op, fs, f, b("user.a"), b("v"), 0), as(5));
+  await m.unmount();
+});
+
+Deno.test("quotas: a file that comes with its data is refused by its owner's quota", async () => {
+  const m = await newLocalFs();
+  await addRule(m, {
+    op: QUOTA_OP_DATA,
+    limit: 100,
+    names: [[7, 0, 0], [0, QUOTA_SOURCE_UID, 0], [0, 0, 0]],
+  });
+  await total(m, await make(m, 5), "x.7.5.0", 1000);
+  await m.sync();
+  await assert.rejects(makeFile(m, "whole", b("data"), 5), { errno: EDQUOT });
+  await makeFile(m, "whole", b("data"), 6);
   await m.unmount();
 });
 

@@ -1,0 +1,138 @@
+/**
+ * Makes the new files of a run, all in one call where the mount can. A file whose source is a stream gets
+ * its data. If it is large or sparse, or replaces another, it is written in the staging directory.
+ *
+ * Invariants of a file with data:
+ * - It gets its name only when it is whole and has had its listed checksums. Until then the
+ *   file that it replaces stays.
+ * - It counts among the files that need their source until it has a stamp.
+ */
+
+import { EEXIST, EFBIG, ENOSPC } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { Link, NewXattr, WholeInode } from "../../../fs/live/volume.ts";
+import { DamageError, survivable } from "../../base/errors.ts";
+import type { MemberData } from "../../base/import_source.ts";
+import { IMAGINED, newFile } from "../build/new_inodes.ts";
+import { needsSteps } from "../build/workshop.ts";
+import { chunked, ListedChecksums } from "../read/origins.ts";
+import { lengthOf } from "../../stored/pack/sparse_map.ts";
+import { describeOne } from "../../stored/state/inodes.ts";
+import {
+  IMPORTED_VERSION,
+  importTag,
+  madeTag,
+  type Origin,
+  originAttributes,
+} from "../../stored/state/origin.ts";
+import { withPinOf } from "../../stored/state/pins.ts";
+import { TO_COPY } from "../../stored/state/queues.ts";
+import { baselineAttribute } from "./baseline.ts";
+import { CONFLICT, type Making, type WantedFile } from "./making.ts";
+
+const WRITE_BYTES = 1 << 20;
+
+/** Null: the stream has broken off, and its listing tells of that. */
+type Made = number | FsError | null;
+type FileWithData = WantedFile & { readonly origin: Origin; readonly data: MemberData };
+
+const hasData = (file: WantedFile): file is FileWithData =>
+  file.origin !== null && file.data !== undefined;
+
+/** Of a file with data, it lacks that and the `attributesOfData`. */
+function inodeOf({ link, record, origin, baseline, data, predecessor }: WantedFile): WholeInode {
+  const plain = newFile(link, { record, pieces: [] }, true);
+  const inode = predecessor ? { ...plain, xattrs: withPinOf(predecessor, plain.xattrs) } : plain;
+  if (origin === null) {
+    const made = [madeTag(baseline.import), "0"] as const;
+    return { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline), made] };
+  }
+  if (data !== undefined) return inode;
+  const offline = { size: origin.size, dataVersion: IMPORTED_VERSION };
+  const own = baselineAttribute({ ...baseline, version: `${IMPORTED_VERSION}` });
+  return { ...inode, offline, xattrs: [...inode.xattrs, own, ...originAttributes(origin)] };
+}
+
+const attributesOfData = ({ baseline, origin }: FileWithData, version: bigint): NewXattr[] => [
+  baselineAttribute({ ...baseline, version: `${version}` }),
+  [importTag(origin.import), `${origin.size}`],
+  [madeTag(origin.import), `${origin.size}`],
+];
+
+/** Null: the file has to be made in steps. An error: it lacks a listed checksum. */
+function wholeInodeOf(file: WantedFile): WholeInode | FsError | null {
+  if (!hasData(file)) return inodeOf(file);
+  const { bytes } = file.data;
+  if (bytes === undefined || file.replaces !== undefined) return null;
+  const checksums = new ListedChecksums(file.origin), inode = inodeOf(file);
+  checksums.update(bytes, 0);
+  try {
+    checksums.finish();
+  } catch (e) {
+    return survivable(e);
+  }
+  return Object.assign(inode, {
+    online: { data: bytes, dataVersion: IMPORTED_VERSION },
+    xattrs: [...inode.xattrs, ...attributesOfData(file, IMPORTED_VERSION)],
+  });
+}
+
+/** Gives each file with its result. A caller who stops spares the steps of the rest. */
+export async function* makeFiles(
+  making: Making,
+  files: readonly WantedFile[],
+): AsyncIterable<readonly [WantedFile, Made]> {
+  const { workshop, archive: { volume } } = making;
+  if (workshop === null) return yield* files.map((file) => [file, IMAGINED] as const);
+  const inodes = files.map(wholeInodeOf);
+  const isWhole = (one: WholeInode | FsError | null): one is WholeInode =>
+    one !== null && !(one instanceof FsError);
+  const results = (await volume.make(inodes.filter(isWhole))).values();
+  for (const [i, file] of files.entries()) {
+    const inode = inodes[i], result = isWhole(inode) ? results.next().value! : inode;
+    // One transaction needs all blocks at once, while a write also takes them as other mounts give them up.
+    const lacksRoom = hasData(file) && result instanceof FsError && result.errno === ENOSPC;
+    yield [file, needsSteps(result) || lacksRoom ? await makeInSteps(making, file) : result];
+  }
+}
+
+async function makeInSteps(making: Making, file: WantedFile): Promise<Made> {
+  const { volume, signal } = making.archive, workshop = making.workshop!, inode = inodeOf(file);
+  const onRefusal = (why: string, ino: number) => making.refused(file.path, ino, why);
+  if (!hasData(file)) return await workshop.makeInSteps(inode, onRefusal).catch(survivable);
+  const { origin, data } = file;
+  if (lengthOf(data.ranges) > await making.deviceBytes()) {
+    const advice = "unpack its source, and import that";
+    return new FsError(EFBIG, `it is larger than the data device: ${advice}`);
+  }
+  let isRead = false;
+  const fill = async (link: Link, ino: number): Promise<NewXattr[]> => {
+    const checksums = new ListedChecksums(origin);
+    {
+      await using source = data.open();
+      await using written = await volume.openToWrite(link);
+      let end = 0;
+      for (const { offset, length } of chunked(data.ranges, WRITE_BYTES)) {
+        signal.throwIfAborted();
+        const bytes = new Uint8Array(length);
+        await source.read(bytes, offset);
+        checksums.update(bytes, offset);
+        await written.write(bytes, offset);
+        end = offset + bytes.length;
+      }
+      if (end < origin.size) await written.write(new Uint8Array(1), origin.size - 1);
+    }
+    isRead = true;
+    checksums.finish();
+    const { dataVersion } = await describeOne(volume, ino);
+    // A pass that has met it without a name would not come by again.
+    return [...attributesOfData(file, dataVersion), TO_COPY.entry(0)];
+  };
+  const makeRoom = async () => {
+    if (file.replaces === undefined) return;
+    if (!await making.removeIfStill(file.link, file.replaces)) throw new FsError(EEXIST, CONFLICT);
+    making.counts.replaced++;
+  };
+  const made = await workshop.makeInSteps(inode, onRefusal, { fill, makeRoom }).catch(survivable);
+  return made instanceof DamageError && !isRead ? null : made;
+}

@@ -1,0 +1,107 @@
+/**
+ * Cuts a listing into *runs*: entries that are looked up and made together. The small members of a stream
+ * are read into memory, so that the stream can go on to the next one.
+ *
+ * Invariants:
+ * - A member whose data is still in the stream is the last of its run.
+ * - No name comes twice in a run of a stream, so a later member meets the earlier one in the volume.
+ */
+
+import { setImmediate } from "node:timers/promises";
+import { MAX_BATCH_COUNT, MAX_BATCH_FILE_BYTES } from "../../../format/ioctl_batch.ts";
+import { survivable } from "../../base/errors.ts";
+import type { Listed, MemberData, SourceEntry } from "../../base/import_source.ts";
+import { lengthOf } from "../../stored/pack/sparse_map.ts";
+import { isDirectory } from "../../stored/state/inodes.ts";
+import { parentOf } from "../history/paths.ts";
+import type { IsExcluded } from "./exclusions.ts";
+
+/** Of names, attributes and data. */
+const RUN_BYTES = 8 << 20;
+const ENTRIES_PER_PAUSE = 16;
+
+export class Run {
+  readonly entries: Listed[] = [];
+  /** The listing must not go on before this run is made. */
+  needsStream = false;
+  #bytes = 0;
+  /** `parent`: a directory that is only on the way to members. */
+  readonly #names = new Map<string, "with data" | "without data" | "parent">();
+
+  get isFull(): boolean {
+    return this.needsStream || this.entries.length >= MAX_BATCH_COUNT || this.#bytes >= RUN_BYTES;
+  }
+
+  add(one: Listed): void {
+    this.entries.push(one);
+    if (!("xattrs" in one)) return;
+    this.#bytes += one.path.length + (one.data?.bytes?.length ?? 0);
+    for (const [name, value] of one.xattrs) this.#bytes += name.length + value.length;
+  }
+
+  /** False if an earlier member needs its name, or has data under the name of one of its directories. */
+  claimName(member: SourceEntry): boolean {
+    const names = this.#names, earlier = names.get(member.path);
+    if (earlier !== undefined && !(earlier === "parent" && isDirectory(member))) return false;
+    names.set(member.path, member.location?.size ? "with data" : "without data");
+    let dir = parentOf(member.path);
+    for (; !names.has(dir); dir = parentOf(dir)) names.set(dir, "parent");
+    return names.get(dir) !== "with data";
+  }
+}
+
+/** A failure is kept for whoever opens the data, since a member that is present already needs none. */
+async function buffered(data: MemberData, size: number): Promise<MemberData> {
+  const { ranges } = data, bytes = new Uint8Array(size);
+  try {
+    await using source = data.open();
+    await source.read(bytes, 0);
+  } catch (e) {
+    const failure = survivable(e);
+    return {
+      ranges,
+      open() {
+        throw failure;
+      },
+    };
+  }
+  return {
+    ranges,
+    bytes,
+    open: () => ({
+      async *dataRanges() {
+        yield* ranges;
+      },
+      read: (into, at) => Promise.resolve(into.set(bytes.subarray(at, at + into.length))),
+      [Symbol.asyncDispose]: () => Promise.resolve(),
+    }),
+  };
+}
+
+export async function* runsOf(
+  entries: AsyncIterable<Listed>,
+  isStream: boolean,
+  isExcluded: IsExcluded,
+): AsyncIterable<Run> {
+  let run = new Run();
+  for await (let one of entries) {
+    if (isStream && "xattrs" in one && !isExcluded(one.path, isDirectory(one))) {
+      if (!run.claimName(one)) {
+        yield run;
+        run = new Run();
+        run.claimName(one);
+      }
+      const length = lengthOf(one.data?.ranges ?? []);
+      if (length > 0 && length === one.location!.size && length <= MAX_BATCH_FILE_BYTES) {
+        one = { ...one, data: await buffered(one.data!, length) };
+      } else run.needsStream = length > 0;
+    }
+    run.add(one);
+    // A listing may make its calls in this thread, and the mount's replies must get through.
+    if (run.entries.length % ENTRIES_PER_PAUSE === 0) await setImmediate();
+    if (!run.isFull) continue;
+    yield run;
+    run = new Run();
+  }
+  yield run;
+}
