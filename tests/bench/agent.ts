@@ -2,27 +2,26 @@
  * The archive agent beside restic, rclone and tar: on one mount, to directories of one tmpfs. Each
  * program starts with the kernel's caches dropped, and times include its start. Nothing is pinned.
  *
- * `deno task bench agent [--files N] [--mib N] [--peers A,B] [small|large|encrypted|questions|s3|middle|growth|movers|import|tape]…`.
- * `deno task bench agent busy` has a table of its own (busy.ts).
- * `growth` goes on from `small` with nine times as many empty files, and takes turns with a volume
+ * `deno task bench agent [--files N] [--mib N] [--peers A,B] [large|encrypted|questions|s3|middle|growth|movers|import|tape]…`.
+ * `deno task bench agent small` and `busy` have tables of their own (small_files.ts, busy.ts).
+ * `growth` copies files of 4 KiB, goes on with nine times as many empty ones, and takes turns with a volume
  * that has not grown. `questions` has ten times `--files`.
  */
 
 import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
-import { IOC_STAT_MORE, IocStatMore } from "../../format/ioctl.ts";
-import { OpenPath } from "../helpers/raw_ioctl.ts";
 import { ensurePackages } from "../setup.ts";
 import { freePort, keepMemoryTouched, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
 import { benchBusy } from "./busy.ts";
 import { benchMovers } from "./movers.ts";
 import { benchFirstByte, benchS3 } from "./recall.ts";
+import { benchSmallFiles } from "./small_files.ts";
 import { benchTape } from "./tape.ts";
 import { memory } from "./usage.ts";
 
 const PROGRAM = ["run", "-A", `${ROOT}/scoutfs.ts`];
 const SCOUTFS = [Deno.execPath(), ...PROGRAM].join(" ");
-const CHANGES = 100, LARGE_FILES = 2, FIRST_READS = 41, TURNS = 20;
+const CHANGES = 100, LARGE_FILES = 2, TURNS = 20;
 /** More than any row writes into spool and target. */
 const TOUCHED_MIB = 4608;
 const ours = (words: string) => `${SCOUTFS} archive ${words} -c archive.toml`;
@@ -46,14 +45,6 @@ const ENCRYPTED_WORK = {
 
 const printRow = (...cells: (string | number)[]) => console.log(`| ${cells.join(" | ")} |`);
 const median = (all: number[]) => all.toSorted((a, b) => a - b)[all.length >> 1];
-const pause = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
-
-function isOffline(path: string): boolean {
-  using file = new OpenPath(path);
-  const stat = IocStatMore.alloc();
-  file.ioctl(IOC_STAT_MORE, stat.bytes);
-  return stat.offlineBlocks > 0;
-}
 
 class Bench {
   /** Seconds of our last row. */
@@ -130,35 +121,10 @@ class Bench {
     if (this.peers.includes("restic")) this.#row("", "restic", PEERS.restic[0]);
   }
 
-  async small(files: number): Promise<void> {
+  growth(files: number): void {
     this.#make(0, files, 4096);
     this.#copyAndVerify(`${files} files of 4 KiB`);
-    this.#export(`${files} files of 4 KiB`);
     this.#pass(files);
-    await this.#firstByte(files);
-  }
-
-  async #firstByte(files: number): Promise<void> {
-    // Far apart, since the agent would fetch neighbours ahead.
-    const stride = Math.floor(files / (FIRST_READS + 1));
-    const paths = Array.from({ length: FIRST_READS + 1 }, (_, i) => this.#path(i * stride));
-    const contents = paths.map((path) => Deno.readFileSync(path)), times: number[] = [];
-    this.sh(ours(`release ${paths.join(" ")}`));
-    const args = [...PROGRAM, "archive", "run", "-c", "archive.toml"];
-    await using _agent = new Deno.Command(Deno.execPath(), { args, cwd: this.store }).spawn();
-    for (const [i, path] of paths.entries()) {
-      assert.ok(isOffline(path), `${path} was fetched before it was read`);
-      const began = performance.now(), read = await Deno.readFile(path);
-      // The first one waits for the agent's start.
-      if (i > 0) times.push((performance.now() - began) / 1000);
-      assert.deepEqual(read, contents[i]);
-      await pause(i === 0 ? 2000 : 20 + i);
-    }
-    const seconds = `${median(times).toFixed(3)}, longest ${Math.max(...times).toFixed(3)}`;
-    printRow("reading a released file of 4 KiB", "scoutfs", seconds, "", "");
-  }
-
-  growth(files: number): void {
     this.#make(files, 10 * files, 0);
     this.#row(`${9 * files} more, empty`, "scoutfs", ours("run --once"));
     if (this.peers.includes("restic")) this.#row("", "restic, copy alone", PEERS.restic[0]);
@@ -181,18 +147,6 @@ class Bench {
       const seconds = `${median(times)}, from ${Math.min(...times)} to ${Math.max(...times)}`;
       printRow(`${TURNS} passes in turns, among ${files} files`, "scoutfs", seconds, "", "");
     }
-  }
-
-  /** `other` has no archive. Ours come back offline, while restic also writes the data. */
-  restoreOnto(other: Bench, files: number): void {
-    other.sh(
-      `sed 's|^mount = .*|mount = "${other.store}/mnt"|' ${this.store}/archive.toml >archive.toml`,
-    );
-    other.#row(`${files} files restored to a new volume`, "scoutfs", ours("restore --all"));
-    assert.equal(Number(other.sh("find mnt/t -type f | wc -l")), files);
-    if (!this.peers.includes("restic")) return;
-    other.sh(`ln -s ${this.store}/restic restic`);
-    other.#row("", "restic, with data", `${RESTIC} restore latest -t mnt/restic; sync mnt`);
   }
 
   /** Ours are offline after the first row, while `cp` and `tar` also write the data. */
@@ -368,6 +322,7 @@ const withBench = (
   });
 
 export async function benchAgent(args: string[]): Promise<void> {
+  if (args.includes("small")) return await benchSmallFiles(args.filter((arg) => arg !== "small"));
   const { values, positionals } = parseArgs({
     args,
     allowPositionals: true,
@@ -395,11 +350,8 @@ export async function benchAgent(args: string[]): Promise<void> {
   for (const [work, fill] of wants("encrypted") ? Object.entries(ENCRYPTED_WORK) : []) {
     await withBench(peers, (bench) => bench.encrypted(work, fill), { encrypts: true });
   }
-  if (!wants("small") && !wants("growth")) return;
+  if (!wants("growth")) return;
   await withBench(peers, async (bench) => {
-    await bench.small(files);
-    await withVolume([], (other) => bench.restoreOnto(other, files));
-    if (!wants("growth")) return;
     bench.growth(files);
     await withBench([], (other) => bench.takeTurns(other, files));
   });
