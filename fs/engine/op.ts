@@ -66,7 +66,7 @@ export interface HoldOptions {
   dataAfter?: number;
   /**
    * Where there are not so many, one will do: for work that can be done in smaller steps.
-   * `Trans.dataReserved` then says how many there are.
+   * `Trans.dataReserved` then says how many there are. Other work gets E2BIG where they are scattered.
    */
   fewerDataBlocks?: boolean;
   /** Upper bound of the items that the operation changes; default 64. */

@@ -7,10 +7,11 @@
  * - An operation gets ENOSPC only after it has waited for a commit.
  */
 
+import { E2BIG } from "../../format/errno.ts";
 import type { LogTrees } from "../../format/log_trees.ts";
 import { CMD_STATFS, NetStatfs } from "../../format/wire.ts";
 import { sleep, type Timers } from "../io/env.ts";
-import { NoDataSpaceError, noSpace } from "../io/errors.ts";
+import { errnoError, NoDataSpaceError, noSpace } from "../io/errors.ts";
 import type { ServerLink } from "../io/link.ts";
 import type { DataAllocator } from "../trees/data_alloc.ts";
 import type { AllocTree } from "../trees/meta_alloc.ts";
@@ -82,6 +83,9 @@ export class TransSpace {
     switch (data.reserve(blocks, options.dataAfter)) {
       case "ok":
         return;
+      case "scattered":
+        if (fewerDataBlocks === true) return;
+        throw errnoError(E2BIG);
       case "room":
         if (this.trans.isEmpty()) this.#noSpace(op, allocating);
         op.waitPinned(this.trans.commit());

@@ -18,6 +18,8 @@ const CACHED_BLOCKS = 2048;
 
 /** Extents taken at a time at most, so that files which grow at the same time do not mix. */
 const MOST_TAKEN = 6;
+/** The same where free space is in small pieces. Each taken extent needs metadata blocks to be put back. */
+const MOST_SCATTERED = 8;
 
 /** Blocks that one mapping call got; never empty. */
 export interface DataPiece {
@@ -71,13 +73,14 @@ export class DataAllocator {
   /**
    * Takes extents until `count` blocks can be allocated without touching a tree, if possible those
    * from `after` on: they continue a file. "room" when the metadata allocator must be refilled first,
-   * "empty" when there are not so many.
+   * "empty" when there are not so many, "scattered" when they are in too many extents.
    */
-  reserve(count: number, after = 0): "ok" | "room" | "empty" {
+  reserve(count: number, after = 0): "ok" | "room" | "empty" | "scattered" {
     if (this.#find(after) < 0 && this.#taken.length < MOST_TAKEN && this.#hasRoom) {
       this.#takeFrom(after, count);
     }
     while (this.#takenBlocks < count) {
+      if (this.#taken.length >= MOST_SCATTERED) return "scattered";
       if (!this.#hasRoom) return "room";
       if (!this.#takeFrom(0, count - this.#takenBlocks)) return "empty";
     }

@@ -3,8 +3,10 @@
 import assert from "node:assert/strict";
 import { HOME_NAME, STATE_NAME } from "../../../format/archive_names.ts";
 import { FORECAST_XATTR } from "../../../format/archive_space.ts";
-import { ENOSPC } from "../../../format/errno.ts";
+import { E2BIG, ENOSPC } from "../../../format/errno.ts";
 import { bytesOfText as b } from "../../../format/text.ts";
+import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
+import { write } from "../../../fs/ops/data.ts";
 import { create, unlink } from "../../../fs/ops/names.ts";
 import { changeXattrQuietly } from "../../../fs/ops/xattr.ts";
 import { forCrashPoints } from "../../crash/points.ts";
@@ -59,9 +61,19 @@ Deno.test("a run needs no commit, a full device leaves no name, and scattered bl
   }, { errno: ENOSPC });
   assert.deepEqual([count, await contentsOf(m, `large${count}`)], [13, null]);
   for (let i = 0; i < 512; i += 2) await m.run((op, fs) => unlink(op, fs, 1, b(`${i}`)));
-  await inTime(m, makeFile(m, "scattered", large));
+  await m.fs.orphans.drain();
   await m.sync();
-  assert.deepEqual([await contentsOf(m, "scattered"), await contentsOf(m, "1")], [large, small]);
+  // The largest free extent has 192 blocks, and all others have one.
+  const scattered = pattern(196 * 4096 - 1), rest = pattern(200 * 4096);
+  await inTime(m, makeFile(m, "scattered", scattered));
+  // One operation cannot take so many extents. A write, which an import then turns to, takes several.
+  await assert.rejects(inTime(m, makeFile(m, "rest", rest)), { errno: E2BIG });
+  const ino = await m.run((op, fs) => create(op, fs, 1, b("rest"), 0o100644));
+  const how = { append: false, direct: false, sync: true, killSuidgid: false, pageWrite: false };
+  await write(m.fs, { ino, offset: 0, data: rest, caller: ROOT_CALLER, id: 1, ...how });
+  for (const [name, data] of Object.entries({ scattered, rest, 1: small })) {
+    assert.deepEqual(await contentsOf(m, name), data);
+  }
   await m.unmount();
   assert.deepEqual(checkVolume(cluster.meta, cluster.data, { clean: true }).problems, []);
 });
