@@ -20,14 +20,7 @@ import { unreadable } from "../../base/first_readable.ts";
 import type { Hashers } from "../../base/hasher.ts";
 import { BACKOFF, backoff } from "../../base/pauses.ts";
 import { checkPack } from "../pack/check.ts";
-import {
-  manifestBytes,
-  manifestKey,
-  packKey,
-  packOfKey,
-  packPrefix,
-  readManifest,
-} from "../pack/manifest.ts";
+import { manifestBytes, manifestKey, packKey, packOfKey, readManifest } from "../pack/manifest.ts";
 import type { SealedPack } from "../pack/writer.ts";
 import type { Archive } from "../state/home.ts";
 import { LastStored } from "../state/last_stored.ts";
@@ -301,9 +294,9 @@ export class Destinations {
 
 /** Keys that are taken belong to bad copies, or to tries that were interrupted. */
 async function freeGeneration(target: Target, pack: SealedPack): Promise<number> {
-  const taken = await Array.fromAsync(target.list(packPrefix(pack.id)));
+  const isTaken = async (key: string) => (await Array.fromAsync(target.list(key))).includes(key);
   let generation = 0;
-  while (taken.includes(packKey(pack.id, generation))) generation++;
+  while (await isTaken(packKey(pack.id, generation))) generation++;
   return generation;
 }
 

@@ -11,7 +11,7 @@
  */
 
 import { statfs } from "node:fs/promises";
-import { dirname } from "node:path";
+import { basename, dirname } from "node:path";
 import {
   EACCES,
   EBADMSG,
@@ -41,6 +41,7 @@ import { PAGE } from "../../../fs/sys/memory.ts";
 import { survivable, TargetError } from "../../base/errors.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import { DirectoryDraft, type IncomingFile } from "./directory_draft.ts";
+import { PackFolders } from "./directory_folders.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { checkedKey, isKey } from "../../base/keys.ts";
 import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_names.ts";
@@ -55,6 +56,7 @@ const SMALL_READ = 1 << 20;
 /** As many as the catalog is read with at once: making a pair costs more than reading a head. */
 const SPARE_PAIRS = 8;
 const INCOMING = ".incoming", LABELS = "labels/";
+const OF_ONE_PACK = /^(packs|manifests)\/[0-9a-f]{2}\/[0-9a-f]{10}[\w.]*$/;
 const SWEEP_MS = 60_000;
 const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
 
@@ -166,6 +168,7 @@ export class DirectoryTarget implements RemovableTarget {
     mayBeOfObject: (e) => e instanceof CallError && OF_A_FILE.includes(e.callErrno),
     isLoss: (e) => e instanceof CallError && OF_LOST_BYTES.includes(e.callErrno),
   });
+  readonly #folders = new PackFolders();
   #overdue = 0;
   #sweptAt = 0;
 
@@ -353,7 +356,16 @@ export class DirectoryTarget implements RemovableTarget {
   }
 
   list(prefix: string, after = ""): AsyncIterable<string> {
-    return this.#listFolder("", prefix, after);
+    return OF_ONE_PACK.test(prefix)
+      ? this.#listPack(prefix, after)
+      : this.#listFolder("", prefix, after);
+  }
+
+  async *#listPack(prefix: string, after: string): AsyncIterable<string> {
+    const folder = dirname(prefix),
+      find = (path: string) => this.#folders.find(path, basename(prefix));
+    const names = await this.#find(`${this.root}/${folder}`, find) ?? [];
+    yield* names.map((name) => `${folder}/${name}`).filter((key) => key > after);
   }
 
   async #firstKeys(prefix: string, count: number): Promise<string[]> {

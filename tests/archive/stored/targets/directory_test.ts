@@ -211,3 +211,34 @@ Deno.test("a lock of the spool has one holder for each volume", async () => {
   }
   using _again = await lock("a");
 });
+
+testUnless(
+  whyNoTmpfs(),
+  "looking up a pack reads its folder only after that has changed",
+  async () => {
+    using at = place("mount -t tmpfs tmpfs"), target = new DirectoryTarget("t", at.root);
+    using stack = new DisposableStack();
+    const stem = "packs/ab/ab00000007", own = `${stem}000000.tar`, edition = `${stem}00beef.1.tar`;
+    at.sh(
+      "mkdir -p m/root/packs/ab; cd m/root/packs/ab; seq -f ab%08g000000.tar 500 | xargs touch; touch -d @1 .",
+    );
+    const { readDir } = Deno, find = (prefix: string) => Array.fromAsync(target.list(prefix));
+    let readings = 0, now = 0;
+    Deno.readDir = (path) => (readings++, readDir(path));
+    performance.now = () => now;
+    stack.defer(() => {
+      Deno.readDir = readDir;
+      Reflect.deleteProperty(performance, "now");
+    });
+    assert.deepEqual([await find(own), await find(edition), readings], [[own], [], 0]);
+    // A further change within the filesystem's tick might not show in the folder's times.
+    assert.deepEqual([await find(stem), await find(stem), readings], [[own], [own], 2]);
+    now += 3000;
+    for (let i = 100; i < 200; i++) assert.equal((await find(`packs/ab/ab00000${i}`)).length, 1);
+    assert.equal(readings, 3);
+    at.sh(`cd m/root; mv ${own} ${edition}`);
+    assert.deepEqual([await find(stem), await find("packs/cd/cd00000000")], [[edition], []]);
+    at.sh("rm -r m/root");
+    for (const prefix of [stem, own]) await assert.rejects(find(prefix), { kind: "unavailable" });
+  },
+);
