@@ -67,7 +67,7 @@ export const needsSteps = (result: number | FsError | null): boolean =>
 /** It gets the line that reports a refused attribute. */
 type OnRefusal = (why: string, ino: number) => unknown;
 
-interface FilledDirectory {
+export interface FilledDirectory {
   readonly ino: number;
   readonly record: InodeRecord;
   readonly onRefusal: OnRefusal;
@@ -202,11 +202,6 @@ export class Workshop {
       if (result instanceof FsError) failures.set(dir.ino, result);
     }
     return failures;
-  }
-
-  async finishDirectory(ino: number, record: InodeRecord, onRefusal: OnRefusal): Promise<void> {
-    const failure = (await this.finishDirectories([{ ino, record, onRefusal }])).get(ino);
-    if (failure !== undefined) throw failure;
   }
 
   async #finishInSteps({ ino, fields }: DirectoryFields): Promise<void> {

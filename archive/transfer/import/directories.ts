@@ -16,6 +16,7 @@ import { UNFINISHED } from "../../stored/index/inodes.ts";
 import { newDirectory } from "../build/new_inodes.ts";
 import { isWithin, nameOf, parentOf } from "../history/paths.ts";
 import { differenceOf, wouldExpose } from "../build/taken_names.ts";
+import type { FilledDirectory } from "../build/workshop.ts";
 import { describeOne, isDirectory } from "../../stored/state/inodes.ts";
 import {
   type Baseline,
@@ -52,6 +53,8 @@ interface Row {
   readonly record: string | null;
   readonly due: "all" | "times" | null;
 }
+
+const FINISHED_AT_ONCE = 128;
 
 const depthOf = ({ path }: Wanted): number => path.split("/").length;
 
@@ -250,28 +253,36 @@ export class Directories {
     return this.#last = this.tables.one<Row>("SELECT * FROM directories WHERE path = ?", key);
   }
 
-  /** Gives a directory its own owner, mode and times. Nothing may be added below it afterwards. */
-  async finish(path: string): Promise<void> {
-    const row = this.#row(path);
-    if (row !== undefined) await this.#finish(row);
+  /** Gives directories their own owner, mode and times. Nothing may be added below them afterwards. */
+  finish(paths: readonly string[]): Promise<void> {
+    return this.#finish(paths.flatMap((path) => this.#row(path) ?? []));
   }
 
   /** Each is finished before the one that it is in. */
   async finishAll(): Promise<void> {
-    const sql = "SELECT * FROM directories ORDER BY path DESC LIMIT 1";
-    for (let row; (row = this.tables.one<Row>(sql)) !== undefined;) await this.#finish(row);
+    const sql = `SELECT * FROM directories ORDER BY path DESC LIMIT ${FINISHED_AT_ONCE}`;
+    for (let rows; (rows = this.tables.all<Row>(sql)).length > 0;) await this.#finish(rows);
   }
 
-  async #finish({ id, path, ino, record, due }: Row): Promise<void> {
+  async #finish(rows: readonly Row[]): Promise<void> {
     const { making, making: { workshop, archive: { volume } } } = this;
-    this.tables.run("DELETE FROM directories WHERE id = ?", id);
+    const filled: (FilledDirectory & { path: string })[] = [];
     this.#last = undefined;
-    if (due === null || workshop === null) return;
-    const fields: InodeRecord = JSON.parse(record!);
-    const times = { atime: timeOf(fields.atime), mtime: timeOf(fields.mtime) };
-    await (due === "all"
-      ? workshop.finishDirectory(ino!, fields, (why) => making.refused(unescaped(path), ino!, why))
-      : volume.setFields(ino!, { times }))
-      .catch((e) => making.fail(unescaped(path), e));
+    for (const row of rows) {
+      this.tables.run("DELETE FROM directories WHERE id = ?", row.id);
+      if (row.due === null || workshop === null) continue;
+      const record: InodeRecord = JSON.parse(row.record!),
+        ino = row.ino!,
+        path = unescaped(row.path);
+      if (row.due === "all") {
+        filled.push({ path, ino, record, onRefusal: (why) => making.refused(path, ino, why) });
+      } else {
+        const times = { atime: timeOf(record.atime), mtime: timeOf(record.mtime) };
+        await volume.setFields(ino, { times }).catch((e) => making.fail(path, e));
+      }
+    }
+    if (filled.length === 0) return;
+    const failures = await workshop!.finishDirectories(filled);
+    for (const { ino, path } of filled) if (failures.has(ino)) making.fail(path, failures.get(ino));
   }
 }

@@ -235,10 +235,10 @@ class Importer {
     await this.#files.add(placed);
     this.#counted.inVolume += settled() - before;
     for (const { endOf, digest } of ends) {
-      const path = join(to, endOf), ino = this.#directories.inoOf(path);
+      const ino = this.#directories.inoOf(join(to, endOf));
       if (ino !== null && digest !== null) this.survey.noteDigest(endOf, ino, digest);
-      await this.#directories.finish(path);
     }
+    await this.#directories.finish(ends.map(({ endOf }) => join(to, endOf)));
   }
 
   /** It also counts the entry. */
