@@ -46,6 +46,8 @@ export const IOC_LOOKUP_NAMES = ioc(W, 132, 32);
 export const IOC_MAKE_INODES = ioc(W, 133, 32);
 export const IOC_FINISH_DIRECTORIES = ioc(W, 134, 32);
 export const IOC_READ_WRITER_MAPS = ioc(W, 135, 32);
+// ioctl_news.ts
+export const IOC_AWAIT_NEWS = ioc(WR, 136, 16);
 /** Linux's own: `_IOWR('X', 121, struct fstrim_range)`. */
 export const FITRIM = 0xc018_5879;
 

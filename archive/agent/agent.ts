@@ -6,7 +6,7 @@
  */
 
 import { NOTHING_DONE } from "../base/job_result.ts";
-import { SHARE } from "../base/pauses.ts";
+import { inStep, SHARE } from "../base/pauses.ts";
 import { type Agent, agentOf } from "../transfer/agent.ts";
 import { type Identity, LOOK_MS, Member } from "../transfer/nodes/member.ts";
 import { Mover } from "../transfer/copy/mover.ts";
@@ -71,7 +71,11 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
   const { onVerdict, wantsVerdict = () => true } = options, isKeeper = () => member.term !== null;
   const scheduler = new Scheduler([
     endless("listing waiters", () => stager.serveWaiters()),
-    { name: "asking the keeper", run: chore(() => relay.step()), pace: { everyMs: 0 } },
+    {
+      name: "asking the keeper",
+      run: chore(() => relay.step()),
+      pace: { everyMs: 0, idleMs: CHORES_MS },
+    },
     servingRequests(() => requests.step(member.servesRequests)),
     {
       name: "asking targets",
@@ -102,7 +106,8 @@ const takingJobs = (member: Member): Job => ({
     const isBlocked = member.hasMovers && !await new Mover(inBackground(agent), member).work();
     return { ...NOTHING_DONE, leastPauseMs: isBlocked ? MOVER_REST_MS : 0 };
   },
-  pace: { everyMs: 0, retryMs: MOVER_REST_MS, share: { failed: SHARE.all } },
+  wakeCount: () => Number(member.hasMovers),
+  pace: { everyMs: 0, idleMs: CHORES_MS, retryMs: MOVER_REST_MS, share: { failed: SHARE.all } },
 });
 
 /** The keeper looks at all targets anyway; other agents at those that failed them. */
@@ -131,8 +136,9 @@ async function keepWhenDue(agent: Agent, member: Member, stager: Stager, options
     );
     return { end, done };
   };
+  const { clock, progress } = agent;
   try {
-    for (;; await agent.clock.sleep(LOOK_MS)) {
+    for (;; await clock.sleep(progress.isAsleep ? inStep(clock.now(), LOOK_MS) : LOOK_MS)) {
       const reason: unknown = office?.end.signal.reason;
       if (reason !== undefined && !(reason instanceof DeposedError)) throw reason;
       await attempt(agent, "joining the other agents", () => member.look(office === null));

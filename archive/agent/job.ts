@@ -17,7 +17,9 @@ import type { Agent } from "../transfer/agent.ts";
 
 /** Between two runs of a job that mostly finds nothing, and whose look is cheap. */
 export const CHORES_MS = 10_000;
-/** The same where the work is due once in hours or days. */
+/** The `idleMs` of a job that only a change of the volume or the configuration gives work. */
+export const IDLE_MS = 60_000;
+/** Between two runs of a job whose work is due once in hours or days. */
 export const UPKEEP_MS = 3_600_000;
 
 export interface Pace {
@@ -25,6 +27,8 @@ export interface Pace {
   readonly everyMs: number;
   /** The pause after a run that has achieved something, if that is another. */
   readonly busyMs?: number;
+  /** The pause after a run that has found nothing, for as long as the mount stays idle. */
+  readonly idleMs?: number;
   /** The pause after a failure. Absent: a backoff up to the usual pause. */
   readonly retryMs?: number;
   /** The job's share of the time, by the outcome of its runs. That adds a rest to the pause. */
@@ -54,11 +58,18 @@ export interface Run {
   readonly failuresInARow: number;
 }
 
-export function pauseAfter(pace: Pace, { result, tookMs, failuresInARow }: Run): number {
+export function pauseAfter(
+  pace: Pace,
+  { result, tookMs, failuresInARow }: Run,
+  isIdle = false,
+): number {
   const { everyMs, busyMs = everyMs, retryMs, share = {}, mostMs = Infinity } = pace;
   if (hasFailed(result)) {
     const pause = retryMs ?? Math.min(backoff(BACKOFF.job, failuresInARow), everyMs);
     return pause + restAfter(tookMs, share.failed ?? SHARE.repeated);
+  }
+  if (isIdle && pace.idleMs && result.progress === "none" && result.problems.length === 0) {
+    return pace.idleMs;
   }
   const pause = { none: everyMs, some: busyMs, more: 0 }[result.progress];
   return Math.min(pause + restAfter(tookMs, share[result.progress] ?? SHARE.all), mostMs);

@@ -21,7 +21,7 @@ import { followChanges, recordStorage } from "../upkeep/verify/following.ts";
 import { watchCatalog } from "../upkeep/verify/mend_catalog.ts";
 import { BEAT_MS, Forecaster } from "./forecaster.ts";
 import { followGateway } from "./gateway.ts";
-import { attempt, check, chore, CHORES_MS, type Job, runStep, UPKEEP_MS } from "./job.ts";
+import { attempt, check, chore, CHORES_MS, IDLE_MS, type Job, runStep, UPKEEP_MS } from "./job.ts";
 import { Scheduler } from "./scheduler.ts";
 import {
   applyingRules,
@@ -43,6 +43,8 @@ import {
 
 /** Between two looks for the gateway's flags. */
 const GATEWAY_MS = 2000;
+/** An idle mount does not tell of the space that other nodes take, until they slow their writers. */
+const CALM_SPACE_MS = 5000;
 
 /** What differs between the keeper, who comes by again soon, and a single pass, which must finish. */
 interface Manner {
@@ -58,6 +60,11 @@ interface Manner {
 }
 
 const often = (name: string, run: Job["run"]): Job => ({ name, run, pace: { everyMs: CHORES_MS } });
+const afterChanges = (name: string, run: Job["run"]): Job => ({
+  name,
+  run,
+  pace: { everyMs: CHORES_MS, idleMs: IDLE_MS },
+});
 const hourly = (name: string, run: Job["run"]): Job => ({
   name,
   run,
@@ -84,7 +91,7 @@ const table = ({ pressure, catalog, stageQueued, ...manner }: Manner): Job[] => 
   // Scripts know the queue `TO_STAGE` by this name. Users' requests are "stage requests".
   often("requests", chore(stageQueued)),
   catalog.writing,
-  often("storing the configuration", chore(storeConfiguration)),
+  afterChanges("storing the configuration", chore(storeConfiguration)),
   extendingLocks,
   often("repairing the catalog", check(watchCatalog)),
   catalog.indexing,
@@ -114,21 +121,22 @@ function standingJobs(pressure: Pressure, member: Member): Job[] {
     {
       name: "answering writers",
       run: chore((agent) => forecaster.beat(agent)),
-      pace: () => ({ everyMs: pressure.isHigh ? BEAT_MS : 2 * BEAT_MS }),
+      pace: () =>
+        pressure.isHigh ? { everyMs: BEAT_MS } : { everyMs: 2 * BEAT_MS, idleMs: IDLE_MS / 2 },
     },
     {
       name: "watching the space",
       run: chore((agent) => pressure.look(agent)),
-      pace: { everyMs: SPACE_MS },
+      pace: (agent) => ({ everyMs: SPACE_MS, idleMs: pressure.isCalm(agent) ? CALM_SPACE_MS : 0 }),
     },
     {
       name: "looking for files to release",
       run: chore((agent) => forecaster.search(agent)),
-      pace: { everyMs: BEAT_MS },
+      pace: { everyMs: BEAT_MS, idleMs: IDLE_MS },
     },
     repairingForSpace(pressure, member),
     often("reading the clock", watch("clock", (agent) => clockJump(agent, agent.clock.now()))),
-    often("checking its directory", watch("directory", ({ home }) => home.misplacement())),
+    afterChanges("checking its directory", watch("directory", ({ home }) => home.misplacement())),
   ];
 }
 

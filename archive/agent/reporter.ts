@@ -24,6 +24,8 @@ export class Reporter {
   readonly #meters = new Map<string, Meter>();
   /** The last question that it has seen; undefined before its first look. */
   #asked: string | null | undefined;
+  /** `progress.changes` at that look. */
+  #changes: number | null = null;
   /** Bytes that were read for copies which then failed. */
   #wastedBytes = 0;
   readonly #failing = new Set<string>();
@@ -59,10 +61,12 @@ export class Reporter {
 
   async #look(agent: Agent): Promise<void> {
     const measured = this.#measure(agent), before = this.#asked;
+    const { changes } = agent.progress;
+    if (agent.progress.isIdleSince(this.#changes)) return;
     const asked = await agent.home.get("top.asked").catch(survivable);
     // Who looks at the other agents reads the same inode, and raises the alert.
     if (asked instanceof FsError) return;
-    this.#asked = asked;
+    [this.#asked, this.#changes] = [asked, changes];
     if (asked === null || asked === before || before === undefined) return;
     const { host, pid, id } = this.self, { monitor, clock } = agent, now = clock.now();
     const waits = this.stager.waits;

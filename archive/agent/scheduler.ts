@@ -11,10 +11,11 @@
 import { isOutdated } from "../base/env.ts";
 import { hasFailed, type JobResult } from "../base/job_result.ts";
 import type { JobState } from "../base/monitor.ts";
+import { inStep } from "../base/pauses.ts";
 import { type Agent, renewedAgent } from "../transfer/agent.ts";
 import { type Job, pauseAfter, type Run, runStep } from "./job.ts";
 
-const TICK_MS = 250;
+const TICK_MS = 250, ASLEEP_TICK_MS = 500;
 /** A jump of the clock during a run must not make its pause endless. */
 const MOST_TOOK_MS = 300_000;
 /** A site whose writers always wait must be verified too. */
@@ -24,7 +25,8 @@ const MOST_TURNS = 4;
 
 class Runner {
   running: Promise<unknown> | null = null;
-  #last: Run & { agent: Agent; wakeCount: number | undefined } | null = null;
+  #last: Run & { agent: Agent; wakeCount: number | undefined; changes: number | null } | null =
+    null;
   /** The subjects of the problems that stand. */
   #standing = new Set<string>();
   /** Since it began or ended. */
@@ -41,9 +43,10 @@ class Runner {
   get #leftMs(): number {
     const last = this.#last, { pace } = this.job;
     if (last === null || isOutdated(last.agent)) return 0;
+    const isIdle = last.agent.progress.isIdleSince(last.changes);
     const pauseMs = this.isWoken && !hasFailed(last.result)
       ? 0
-      : pauseAfter(typeof pace === "function" ? pace(last.agent) : pace, last);
+      : pauseAfter(typeof pace === "function" ? pace(last.agent) : pace, last, isIdle);
     return Math.max(pauseMs, last.result.leastPauseMs ?? 0) - this.#ms;
   }
 
@@ -55,20 +58,20 @@ class Runner {
     return { name, state: "pausing", ms: left === Infinity ? null : left, hasFailed };
   }
 
-  tick(first: Agent, onFatal: (e: unknown) => void): void {
-    this.#ms += TICK_MS;
+  tick(ms: number, first: Agent, onFatal: (e: unknown) => void): void {
+    this.#ms += ms;
     if (this.running || this.#leftMs > 0) return;
-    if (this.job.yields?.() && (this.#yieldedMs += TICK_MS) < MOST_YIELDING_MS) return;
+    if (this.job.yields?.() && (this.#yieldedMs += ms) < MOST_YIELDING_MS) return;
     this.#ms = this.#yieldedMs = 0;
     this.running = this.run(renewedAgent(first)).catch(onFatal).finally(() => this.running = null);
   }
 
   async run(agent: Agent): Promise<JobResult> {
     const began = agent.clock.now(), wakeCount = this.job.wakeCount?.(agent);
-    const result = await runStep(agent, this.job);
+    const { changes } = agent.progress, result = await runStep(agent, this.job);
     const tookMs = Math.min(Math.max(0, agent.clock.now() - began), MOST_TOOK_MS);
     const failuresInARow = hasFailed(result) ? (this.#last?.failuresInARow ?? 0) + 1 : 0;
-    this.#last = { agent, wakeCount, result, tookMs, failuresInARow };
+    this.#last = { agent, wakeCount, changes, result, tookMs, failuresInARow };
     this.#ms = 0;
     this.#endSolved(agent, result);
     return result;
@@ -100,8 +103,11 @@ export class Scheduler {
   async run(agent: Agent, end: AbortController): Promise<void> {
     const onFatal = (e: unknown) => end.abort(e);
     try {
-      for (;; await agent.clock.sleep(TICK_MS)) {
-        for (const runner of this.#runners) runner.tick(agent, onFatal);
+      for (let ms = TICK_MS;;) {
+        for (const runner of this.#runners) runner.tick(ms, agent, onFatal);
+        const { clock, progress: { isAsleep } } = agent;
+        ms = isAsleep ? ASLEEP_TICK_MS : TICK_MS;
+        await clock.sleep(isAsleep ? inStep(clock.now(), ms) : ms);
       }
     } catch (e) {
       onFatal(e);

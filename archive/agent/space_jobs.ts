@@ -15,7 +15,7 @@ import { Pressure } from "../transfer/space/pressure.ts";
 import { releasePass } from "../transfer/space/release.ts";
 import { followPins } from "../transfer/stage/pinned.ts";
 import { mendPacksOf } from "../upkeep/verify/mend.ts";
-import { attempt, chore, CHORES_MS, type Job } from "./job.ts";
+import { attempt, chore, CHORES_MS, IDLE_MS, type Job } from "./job.ts";
 
 const MOST_COPY_PAUSE_MS = 300_000;
 /** Between two looks at the free space, while there is plenty. */
@@ -47,8 +47,9 @@ export const releasing = (pressure: Pressure): Job => ({
     };
   },
   // A pass in vain may have read the whole queue, and asked a target that is away.
-  pace: () => ({
+  pace: (agent) => ({
     everyMs: pressure.isHigh ? 0 : SPACE_MS,
+    idleMs: pressure.isCalm(agent) ? IDLE_MS : 0,
     share: { none: pressure.isShort ? SHARE.repeated : SHARE.all },
     mostMs: CHORES_MS,
   }),
@@ -137,6 +138,7 @@ export const applyingRules = (pressure: Pressure): Job => ({
   // It does not yield to writers, who may be waiting for the very files that the new rules release.
   pace: () => ({
     everyMs: CHORES_MS,
+    idleMs: IDLE_MS,
     share: { more: pressure.hasWriters ? SHARE.background : SHARE.urgent },
   }),
 });

@@ -23,6 +23,7 @@ import {
   check,
   chore,
   CHORES_MS,
+  IDLE_MS,
   type Job,
   type Pace,
   runStep,
@@ -94,7 +95,7 @@ export const checkingFiles: Job = {
     await followChanges(agent);
     return result;
   },
-  pace: { everyMs: CHORES_MS },
+  pace: { everyMs: CHORES_MS, idleMs: IDLE_MS },
 };
 
 /** Its walk also finds the files that have come under other rules. */

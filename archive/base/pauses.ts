@@ -51,8 +51,10 @@ interface Poll extends Bounds {
 }
 
 export const POLL = {
-  /** The mount cannot tell of a new waiter. The time is that since there was one. */
+  /** For a mount that cannot tell of a new waiter. The time is that since there was one. */
   newWaiters: { share: 1 / 20, leastMs: 10, mostMs: 30 },
+  /** The same once there was none for minutes. */
+  rareWaiters: { share: 1 / 4000, leastMs: 0, mostMs: 250 },
   /** For a program that waits for data which cannot be staged now. */
   blockedReader: { share: 1 / 4, leastMs: 250, mostMs: 30 * SECOND },
   /** For a user who waits for her request. */
@@ -68,3 +70,10 @@ export const POLL = {
 
 export const pollAfter = ({ share, leastMs, mostMs }: Poll, waitedMs: number): number =>
   Math.min(Math.max(leastMs, share * waitedMs), mostMs);
+
+/**
+ * A pause of about `periodMs` that ends at a multiple of it. Waking the process costs more than an idle
+ * look does, so loops that pause like this wake it together.
+ */
+export const inStep = (now: number, periodMs: number): number =>
+  1.5 * periodMs - (now + periodMs / 2) % periodMs;

@@ -32,6 +32,15 @@ export class Progress {
   openForWriting: ReadonlySet<number> = new Set();
   /** Grows with each piece of work on a file that may bring room. */
   stepsTowardRoom = 0;
+  /** Grows when the mount tells of a change or has waiters. Null where it does not tell. */
+  changes: number | null = null;
+  /** The mount has had nothing to tell for a moment. */
+  isAsleep = false;
+
+  /** Whether the mount is known to have been idle since `changes` had this value. */
+  isIdleSince(changes: number | null): boolean {
+    return changes !== null && changes === this.changes;
+  }
 
   noteWorkOn({ ino, dataSeq, freeableBytes }: CopiedFile): void {
     const { backlog } = this;

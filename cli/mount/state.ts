@@ -42,7 +42,7 @@ export interface SessionState {
 export function mountState(fs: MountedFs, session: SessionState | null): MountState {
   return {
     requests: session?.served ?? 0,
-    requests_waiting: session?.parkedCount ?? 0,
+    requests_waiting: Math.max(0, (session?.parkedCount ?? 0) - fs.news.sleepers),
     writers_waiting: fs.throttle.waiting,
     writer_wait_milliseconds: Math.round(fs.throttle.waitedMs),
     transaction: fs.trans.seq,

@@ -13,6 +13,7 @@ import { errnoError, type FsError } from "../io/errors.ts";
 import type { Timers } from "../io/env.ts";
 import { EINTR } from "../../format/errno.ts";
 import { IOC_WAIT_OP_READ as WAIT_READ } from "../../format/ioctl.ts";
+import type { News } from "./news.ts";
 import { Cancel } from "./op.ts";
 
 /** Operation bits of waiters (interfaces §7.2). */
@@ -95,7 +96,7 @@ export class DataWaiters {
   #changes = 0;
   #closed: FsError | null = null;
 
-  constructor(private readonly clock: Timers) {}
+  constructor(private readonly clock: Timers, private readonly news?: News) {}
 
   /**
    * To be sampled while the lock under which the offline extent was seen is still held, and given
@@ -143,7 +144,10 @@ export class DataWaiters {
     this.#byId.set(id, waiter);
     if (this.#changes !== sampledChanges) waiter.wake();
     this.onChange(id, true);
-    if (op !== WAIT_SPACE) this.onOfflineWait();
+    if (op !== WAIT_SPACE) {
+      this.onOfflineWait();
+      this.news?.noteWaiter();
+    }
     return waiter;
   }
 

@@ -5,6 +5,7 @@
  */
 
 import { ITEM_FLAG_DELETION, ZONE_INODE_INDEX } from "../../format/constants.ts";
+import type { Key } from "../../format/key.ts";
 import type { TreeItem } from "../trees/btree.ts";
 import {
   comparePages,
@@ -123,6 +124,19 @@ export class DirtyItems {
     const stored = storedFlags >= 0 && (storedFlags & ITEM_FLAG_DELETION) === 0;
     if (key.zone !== ZONE_INODE_INDEX) return stored && (cached & ITEM_COMMITTED) !== 0;
     return stored || (storedFlags < 0 && key.second === transSeq);
+  }
+
+  /** Whether one of them is from `first` up to and with `last`. */
+  hasWithin(first: Key, last: Key): boolean {
+    return this.#pages.some((page) => {
+      if (page.dirty === 0 || page.key(0).compare(last) > 0) return false;
+      for (let i = page.count - 1; i >= 0; i--) {
+        if ((page.flags(i) & ITEM_DIRTY) === 0) continue;
+        const key = page.key(i);
+        if (key.compare(last) <= 0) return key.compare(first) >= 0;
+      }
+      return false;
+    });
   }
 
   /** The locks that they are under. */

@@ -29,6 +29,7 @@ import { Inos } from "./inos.ts";
 import { ItemCache } from "./item_cache.ts";
 import type { ServerLink } from "../io/link.ts";
 import { LockClient, type LockHooks } from "./lock_client.ts";
+import { News } from "./news.ts";
 import { type Op, OpRunner, type ParanoidOptions } from "./op.ts";
 import { OpenWriters } from "./open_writers.ts";
 import { Quota } from "./quota.ts";
@@ -122,6 +123,7 @@ export abstract class Fs {
   readonly inos: Inos;
   readonly runner: OpRunner;
   readonly claims = new Claims();
+  readonly news: News;
   readonly waiters: DataWaiters;
   readonly dirtyData: DirtyData;
   readonly deferred: DeferredWrites;
@@ -171,7 +173,8 @@ export abstract class Fs {
     this.link = link;
     this.writers = new OpenWriters(link);
     this.clock = parts.clock;
-    this.waiters = new DataWaiters(parts.clock);
+    this.news = new News(parts.clock);
+    this.waiters = new DataWaiters(parts.clock, this.news);
     this.random = parts.random;
     this.options = parts.options;
     this.limits = parts.limits ?? { ...DEFAULT_ENGINE_LIMITS };
@@ -206,7 +209,10 @@ export abstract class Fs {
         dropItems: (lock) => this.items.dropItems(lock),
         onInvalidateQuota: () => this.quota.drop(),
         onInvalidateInodes: (first, last, mode) => {
-          if (mode !== LOCK_READ) this.waiters.lockLost(first);
+          if (mode !== LOCK_READ) {
+            this.waiters.lockLost(first);
+            this.news.noteChange();
+          }
           const takeBack = () => this.onInvalidateInodes(first, last, mode);
           return this.deferred.touches(first, last)
             ? this.deferred.applied!.then(takeBack)
@@ -242,6 +248,7 @@ export abstract class Fs {
       log: this.log,
       onDefect: (e) => this.#defect(e),
     });
+    this.trans.onChange = () => this.news.noteChange();
     this.inos = new Inos(link, this.options);
     this.runner = new OpRunner(this.locks, this.trans, () => this.items.trim(), {
       blocks: this.cache,
@@ -276,6 +283,7 @@ export abstract class Fs {
     this.locks.fail(errnoError(ENOLINK));
     this.fileLocks.fail(errnoError(ENOLINK));
     this.waiters.close(ENOLINK);
+    this.news.noteChange();
   }
 
   /** What made a request fail with EIO: one line for each, as long as there are not too many. */

@@ -125,6 +125,8 @@ interface SrchEntry {
 export class Trans implements Transactions {
   /** This mount got another log tree: there may be something to merge. */
   onNewLogTree: () => void = () => {};
+  /** An operation is about to change something, or changes were committed. */
+  onChange: () => void = () => {};
   /** Holds that were asked for: while it stays the same no operation changed an item. */
   holds = 0;
   /** Data blocks that were allocated since the mount began, and those of them that are committed. */
@@ -252,6 +254,7 @@ export class Trans implements Transactions {
     const { ended } = this.pauses;
     if (ended !== null && !op.passesDeferred) op.wait(ended);
     this.holds++;
+    this.onChange();
     const seq = this.openSeq(op);
     if (options.dataBlocks && this.discards.inFlight !== null) {
       op.waitPinned(this.discards.inFlight);
@@ -465,6 +468,7 @@ export class Trans implements Transactions {
     this.dataCommitted = this.dataTaken;
     cycle.durable.pass();
     this.#commits++;
+    if (items.dirtyItems > 0) this.onChange();
     while (!items.markClean(CLEAN_CHUNK_PAGES)) await this.#steps.slice();
     this.#state = "reopening";
     cycle.itemsClean.pass();

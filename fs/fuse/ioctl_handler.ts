@@ -1,7 +1,7 @@
 /** IOCTL, and what ioctls need done about the kernel's caches. */
 
 import { ENOTTY } from "../../format/errno.ts";
-import { IOC_MOVE_BLOCKS } from "../../format/ioctl.ts";
+import { IOC_AWAIT_NEWS, IOC_MOVE_BLOCKS } from "../../format/ioctl.ts";
 import { assert, errnoError } from "../io/errors.ts";
 import type { IoctlReply, IoctlRequest, UnopenedInodes } from "../ioctl/request.ts";
 import { ioctl } from "../ioctl/table.ts";
@@ -18,6 +18,8 @@ export function ioctlHandler(context: ServeContext): Handler {
       throw errnoError(ENOTTY);
     }
     const cmd = req.u32(12);
+    // It is meant to take long, so it counts neither as a latency nor as a slow request.
+    if (cmd === IOC_AWAIT_NEWS) req.began = 0;
     const answer = ioctl(context.fs, {
       ino: req.ino,
       cmd,

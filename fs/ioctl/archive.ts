@@ -1,6 +1,6 @@
 /**
  * Ioctls with which an archive moves file data out and in: RELEASE, STAGE, MOVE_BLOCKS,
- * PUNCH_OFFLINE, DATA_WAITING, DATA_WAIT_ERR (interfaces §9).
+ * PUNCH_OFFLINE, DATA_WAITING, DATA_WAIT_ERR (interfaces §9), and our AWAIT_NEWS.
  */
 
 import {
@@ -14,6 +14,7 @@ import {
   IocRelease,
   IocStage,
 } from "../../format/ioctl.ts";
+import { IocAwaitNews, NEWS_OF_CHANGES, NEWS_WAKES } from "../../format/ioctl_news.ts";
 import { SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, EIO, ENOENT, EOVERFLOW, ESTALE } from "../../format/errno.ts";
 import { LOCK_READ } from "../../format/wire.ts";
@@ -34,6 +35,7 @@ import {
   requireCapability,
   requireWritableMount,
   returns,
+  returnsStruct,
 } from "./request.ts";
 import { O_DIRECT } from "../../format/linux.ts";
 
@@ -190,6 +192,16 @@ export async function dataWaiting(fs: Fs, rq: IoctlRequest): Promise<IoctlReply>
   });
   await fs.callerMemory.write(rq.caller.pid, arg.entsPtr, out);
   return returns(found.length);
+}
+
+export async function awaitNews(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
+  requireCapability(fs, rq, CAP_SYS_ADMIN);
+  const arg = argument(rq, IocAwaitNews), { news } = fs, { flags } = arg;
+  if (flags === NEWS_WAKES) news.noteWaiter();
+  else if (flags > NEWS_OF_CHANGES) throw errnoError(EINVAL);
+  else await news.sleep(arg, flags === NEWS_OF_CHANGES, arg.timeoutMs, rq.cancel);
+  [arg.waiters, arg.changes] = [news.waiters, news.changes];
+  return returnsStruct(arg.bytes);
 }
 
 /** Operation bits that the reference refuses; it does not look at higher ones. */

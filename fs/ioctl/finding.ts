@@ -1,7 +1,7 @@
 /**
  * Ioctls that find files by their tagged xattrs: SEARCH_XATTRS, READ_XATTR_TOTALS, READ_XATTR_INDEX
- * (interfaces §9.9, §9.15, §9.23). They read committed trees; what this mount has not committed is
- * committed first, so that callers find what they did before.
+ * (interfaces §9.9, §9.15, §9.23). They read committed trees; if this mount has changed what they read,
+ * it commits first, so that callers find what they did before.
  */
 
 import { decodeXattrIndxKey, xattrIndxKey, xattrTotlKey } from "../../format/item_keys.ts";
@@ -17,6 +17,7 @@ import {
 import { XATTR_MAX_NAME_LEN } from "../../format/constants.ts";
 import { EINVAL } from "../../format/errno.ts";
 import { srchNameHash } from "../../format/hash.ts";
+import type { Key } from "../../format/key.ts";
 import { INDX_LOCK_RANGE, TOTL_LOCK_RANGE } from "../../format/lock_ranges.ts";
 import { parseTags, TAG_SRCH } from "../../format/xattr_tags.ts";
 import { CAP_SYS_ADMIN } from "../engine/caller.ts";
@@ -42,6 +43,11 @@ const U64_MAX = 0xffff_ffff_ffff_ffffn;
 /** Commits what this mount has changed. */
 export async function commitOwnChanges(fs: Fs): Promise<void> {
   if (fs.items.dirtyItems > 0) await fs.trans.sync();
+}
+
+/** A look at an unchanged queue must not commit everybody's work. */
+async function commitChangesWithin(fs: Fs, first: Key, last: Key): Promise<void> {
+  if (fs.items.changed.hasWithin(first, last)) await fs.trans.sync();
 }
 
 /** interfaces §9.9. `output_flags` goes straight to the caller: the command's number says "in". */
@@ -88,8 +94,8 @@ export async function readXattrTotals(fs: Fs, rq: IoctlRequest): Promise<IoctlRe
   const arg = argument(rq, IocReadXattrTotals);
   const room = Math.min(Math.floor(clampU64(arg.totalsBytes) / IocXattrTotal.SIZE), MAX_ENTRIES);
   if (arg.totalsPtr % 8n !== 0n || room < 1) throw errnoError(EINVAL);
-  await commitOwnChanges(fs);
   const first = xattrTotlKey(arg.posName(0), arg.posName(1), arg.posName(2));
+  await commitChangesWithin(fs, first, TOTL_LOCK_RANGE.end);
   const found: Uint8Array[] = [];
   await fs.committed.forEach(fs.clock, first, TOTL_LOCK_RANGE.end, ({ key, val }) => {
     const sum = XattrTotlVal.at(val);
@@ -112,7 +118,7 @@ export async function readXattrIndex(fs: Fs, rq: IoctlRequest): Promise<IoctlRep
   const last = xattrIndxKey(arg.last.major, arg.last.minor, arg.last.ino, U64_MAX);
   if (first.compare(last) > 0) throw errnoError(EINVAL);
   if (room === 0) return returns(0);
-  await commitOwnChanges(fs);
+  await commitChangesWithin(fs, first, last);
   const end = last.compare(INDX_LOCK_RANGE.end) < 0 ? last : INDX_LOCK_RANGE.end;
   const found: Uint8Array[] = [];
   let before: { major: number; minor: bigint; ino: bigint } | null = null;

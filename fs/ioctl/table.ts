@@ -10,6 +10,7 @@ import {
   FITRIM,
   IOC_ADD_QUOTA_RULE,
   IOC_ALLOC_DETAIL,
+  IOC_AWAIT_NEWS,
   IOC_CHANGE_INODES,
   IOC_DATA_WAIT_ERR,
   IOC_DATA_WAITING,
@@ -47,6 +48,7 @@ import { asCorrupt, errnoError, FsError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
 import { injectTotlDelta, resizeDevices } from "./administration.ts";
 import {
+  awaitNews,
   dataWaitErr,
   dataWaiting,
   moveBlocksIoctl,
@@ -119,6 +121,7 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_MAKE_INODES, makeInodes],
   [IOC_FINISH_DIRECTORIES, finishDirectories],
   [IOC_READ_WRITER_MAPS, readWriterMaps],
+  [IOC_AWAIT_NEWS, awaitNews],
 ]);
 
 /**
@@ -133,6 +136,7 @@ const OUR_OWN = [
   IOC_MAKE_INODES,
   IOC_FINISH_DIRECTORIES,
   IOC_READ_WRITER_MAPS,
+  IOC_AWAIT_NEWS,
 ];
 
 /** Carries out one ioctl; throws or rejects FsError, ENOTTY for what is not known. */

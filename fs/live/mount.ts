@@ -184,6 +184,8 @@ export class LiveMount extends Descriptor {
         const ops = WAIT_OPS.filter((name) => (op & WAIT_BITS[name]) !== 0);
         return { ino, iblock, ops, ...details && { uid, needsAll: needsAll !== 0 } };
       });
+      // Our mounts fill the buffer if they can.
+      if (details && count < arg.entsNr) return;
     }
   }
 

@@ -2,7 +2,14 @@
 
 import { LG_SIZE, ROOT_INO, SM_SIZE } from "../../format/constants.ts";
 import { DAMAGE_FILE, type DamageRecord, parseDamage } from "../../format/damage_record.ts";
-import { EINVAL, ENOENT, EOPNOTSUPP, EPERM, ESTALE, EXDEV } from "../../format/errno.ts";
+import { EINVAL, ENOENT, ENOTTY, EOPNOTSUPP, EPERM, ESTALE, EXDEV } from "../../format/errno.ts";
+import { IOC_AWAIT_NEWS } from "../../format/ioctl.ts";
+import {
+  IocAwaitNews,
+  NEWS_OF_CHANGES,
+  NEWS_WAKES,
+  type NewsCounts,
+} from "../../format/ioctl_news.ts";
 import type { QuotaRuleVal } from "../../format/items.ts";
 import { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { printable } from "../../format/text.ts";
@@ -54,7 +61,15 @@ export async function openMountedVolume(
       ? null
       : await batchCalls(mount, singles);
     const making = batches && await batchMakingCalls(mount);
-    return new MountedVolume(mount, inodes, fsid, version, batches, making);
+    return new MountedVolume(
+      mount,
+      inodes,
+      fsid,
+      version,
+      batches,
+      making,
+      batches !== null && !blocking,
+    );
   } catch (e) {
     await mount.close();
     throw e;
@@ -93,6 +108,8 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     readonly formatVersion: number,
     batches: InodeCalls | null,
     private readonly making: MakingCalls | null,
+    /** It turns false once the mount has refused that. */
+    private mayAwaitNews: boolean,
   ) {
     super(inodes);
     const calls = batches ?? singleCalls(inodes, formatVersion);
@@ -243,6 +260,25 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
       ...ops.some((op) => op !== "read") && { isWriter: true },
       uid: uid ?? null,
     }));
+  }
+
+  awaitNews(
+    seen: NewsCounts,
+    { ms, ofChanges }: { ms: number; ofChanges: boolean },
+  ): Promise<NewsCounts | null> {
+    return this.#askForNews({ ...seen, timeoutMs: ms, flags: ofChanges ? NEWS_OF_CHANGES : 0 });
+  }
+
+  async endAwaitingNews(): Promise<void> {
+    await this.#askForNews({ flags: NEWS_WAKES });
+  }
+
+  async #askForNews(fields: Partial<IocAwaitNews>): Promise<NewsCounts | null> {
+    if (!this.mayAwaitNews) return null;
+    const arg = Object.assign(IocAwaitNews.alloc(), fields);
+    this.mayAwaitNews =
+      await this.mount.ioctl(IOC_AWAIT_NEWS, [arg.bytes]).catch(nullFor(ENOTTY)) !== null;
+    return this.mayAwaitNews ? { waiters: arg.waiters, changes: arg.changes } : null;
   }
 
   async failWaiters(ino: number, errno: number, offset?: number): Promise<void> {

@@ -12,6 +12,7 @@
 
 import type { DamageRecord } from "../../format/damage_record.ts";
 import { ECONNABORTED, ENOLINK, ENOTCONN } from "../../format/errno.ts";
+import type { NewsCounts } from "../../format/ioctl_news.ts";
 import type { QuotaRuleVal } from "../../format/items.ts";
 import { FsError } from "../io/errors.ts";
 
@@ -293,6 +294,17 @@ export interface Volume {
 
   /** What programs on this node wait for. */
   waiters(): Promise<DataWaiter[]>;
+  /**
+   * Waits at most `ms` until a program begins to wait that `seen` has not counted; with `ofChanges`, also
+   * until this node changes anything, or another may change an inode that this one has read. Null at
+   * once where the mount cannot tell.
+   */
+  awaitNews(
+    seen: NewsCounts,
+    until: { ms: number; ofChanges: boolean },
+  ): Promise<NewsCounts | null>;
+  /** Ends that wait, or the next one, as a new waiter does. */
+  endAwaitingNews(): Promise<void>;
   /** All that wait for the file, or for its block at `offset`, get `errno`; none is no error. */
   failWaiters(ino: number, errno: number, offset?: number): Promise<void>;
 

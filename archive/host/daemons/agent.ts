@@ -10,6 +10,7 @@ import { inBackground } from "../../agent/background.ts";
 import type { ArchiveVerdict } from "../../service/status/verdict.ts";
 import { survivable } from "../../base/errors.ts";
 import type { Monitor } from "../../base/monitor.ts";
+import { inStep } from "../../base/pauses.ts";
 import { FailureLog } from "../../transfer/nodes/failure_log.ts";
 import { type Config, parseConfig } from "../../base/policy/config.ts";
 import { openArchive } from "../../stored/state/home.ts";
@@ -28,6 +29,19 @@ const MOUNT_POLL_MS = 500;
 
 export const failureLogOf = (monitor: Monitor): FailureLog =>
   new FailureLog(monitor, Date.now, { host: Deno.hostname(), pid: Deno.pid });
+
+function whenUnmounted(path: string, device: string | undefined, act: () => void): Disposable {
+  let timer: ReturnType<typeof setTimeout> | undefined, table = "";
+  const check = () => {
+    // Parsing it costs several times as much as reading it.
+    const before = table;
+    table = Deno.readTextFileSync("/proc/self/mountinfo");
+    if (table !== before && mountAt(path)?.device !== device) return act();
+    timer = setTimeout(check, inStep(Date.now(), MOUNT_POLL_MS));
+  };
+  check();
+  return { [Symbol.dispose]: () => clearTimeout(timer) };
+}
 
 export class AgentDaemon implements Disposable {
   isKeeper = false;
@@ -85,10 +99,11 @@ export class AgentDaemon implements Disposable {
     await using env = await openEnv(config, monitor, { signal });
     // After `umount -l` all calls still work, and we would keep the volume mounted for ever.
     const path = realPath(config.mount), mount = mountAt(path), device = mount?.device;
-    const check = () =>
-      mountAt(path)?.device === device || ending.abort(new Unmounted("it was unmounted"));
-    using watch = new DisposableStack();
-    watch.adopt(setInterval(check, MOUNT_POLL_MS), clearInterval);
+    using _watch = whenUnmounted(
+      path,
+      device,
+      () => ending.abort(new Unmounted("it was unmounted")),
+    );
     const archive = await openArchive(env);
     if (!this.#hasRun) await requireOneTapeHost(archive);
     this.#hasRun = true;

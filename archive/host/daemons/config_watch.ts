@@ -12,11 +12,11 @@ import type { Monitor } from "../../base/monitor.ts";
 import { EAGAIN, EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "../../../fs/sys/libc.ts";
-import { restAfter, SHARE } from "../../base/pauses.ts";
+import { inStep, restAfter, SHARE } from "../../base/pauses.ts";
 import { configBytes } from "../env.ts";
 
 const ALERT = "configuration";
-const TICK_MS = 100, LOOK_MS = 1000;
+const LOOK_MS = 1000;
 /** What was refused may be right later: `init` labels a new target, or a user is added. */
 const RETRY_MS = 10_000;
 
@@ -48,7 +48,11 @@ export class ConfigWatch implements Disposable {
   #isAsked = false;
   #previous: Reading | undefined;
   #refused: { reading: Reading; line: string; until: number } | null = null;
-  readonly #ask = () => void (this.#isAsked = true);
+  #endPause = () => {};
+  readonly #ask = () => {
+    this.#isAsked = true;
+    this.#endPause();
+  };
 
   constructor(
     private readonly path: string,
@@ -65,7 +69,10 @@ export class ConfigWatch implements Disposable {
   /** Ends when the clock does. */
   async run(clock: WallClock, take: Take): Promise<never> {
     for (;;) {
-      for (let ms = 0; ms < LOOK_MS && !this.#isAsked; ms += TICK_MS) await clock.sleep(TICK_MS);
+      const asked = new Promise<void>((resolve) => this.#endPause = resolve);
+      // A changed file gets the whole time to settle.
+      const ms = areEqual(this.inForce, this.#previous) ? inStep(clock.now(), LOOK_MS) : LOOK_MS;
+      if (!this.#isAsked) await Promise.race([clock.sleep(ms), asked]);
       await this.#look(take);
       // Each time, since a keeper that ends drops all alerts.
       if (this.#refused === null) this.monitor.clear(ALERT);

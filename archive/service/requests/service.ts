@@ -102,6 +102,8 @@ export class RequestService implements AsyncDisposable {
   #steps = 0;
   /** The value of `requests.changed` at the last look. Undefined: a look is due. */
   #seen: string | null | undefined;
+  /** `progress.changes` when that value was read. */
+  #changes: number | null = null;
   /** Whether a task has ended since the last result. */
   #hasProgressed = false;
   /** The records that wait for admission. Looks need not read them, since `#admission` does. */
@@ -123,7 +125,10 @@ export class RequestService implements AsyncDisposable {
   /** `isServing`: this agent is the one to do that now. */
   async step(isServing: boolean): Promise<JobResult> {
     if (!isServing) return await this[Symbol.asyncDispose]().then(() => NOTHING_DONE);
-    const changed = await this.first.home.get("requests.changed"), step = ++this.#steps;
+    const { home, progress } = this.first, { changes } = progress;
+    const isKnown = this.#seen !== undefined && progress.isIdleSince(this.#changes);
+    const changed = isKnown ? this.#seen : await home.get("requests.changed"), step = ++this.#steps;
+    this.#changes = changes;
     if (changed !== this.#seen || step % LOOK_STEPS === 0) {
       this.#seen = changed;
       await this.#look();

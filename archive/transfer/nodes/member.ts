@@ -9,7 +9,7 @@
  */
 
 import { EVERYWHERE } from "../../../fs/live/volume.ts";
-import { newId, renewed } from "../../base/env.ts";
+import { isOutdated, newId, renewed } from "../../base/env.ts";
 import { survivable } from "../../base/errors.ts";
 import type { Agent } from "../agent.ts";
 import type { Archive } from "../../stored/state/home.ts";
@@ -28,6 +28,8 @@ import {
 
 /** Between two calls of `look`. */
 export const LOOK_MS = 500;
+/** Between two real looks while the mount is idle. It tells of a new agent, but not of one that dies. */
+const IDLE_MS = { alone: 30_000, amongPeers: 2500 };
 const BEATS_PER_TAKEOVER = 4;
 /** An entry tells of a wait that has lasted so long. Shorter ones would have it written all the time. */
 export const TOLD_WAIT_MS = 3000;
@@ -60,6 +62,9 @@ export class Member implements AsyncDisposable {
   #beat = 0;
   #sinceBeatMs = 0;
   #keeperlessMs = 0;
+  #sinceLookMs = 0;
+  /** What the last look went by, if it found a keeper. */
+  #settled: { own: Entry; archive: Archive; changes: number | null } | null = null;
   /** By id, since the beat changed. */
   readonly #silentMs = new Map<string, number>();
 
@@ -84,19 +89,34 @@ export class Member implements AsyncDisposable {
 
   /** `isReady`: nothing of an earlier term is still at work. */
   async look(isReady: boolean): Promise<void> {
+    this.#sinceLookMs += LOOK_MS;
+    if (this.#maySkipLook) return;
+    this.#settled = null;
     try {
       await this.#look(isReady);
     } catch (e) {
       survivable(e);
       this.#muteLock ??= await holdMuteLock(this.archive);
       throw e;
+    } finally {
+      this.#sinceLookMs = 0;
     }
     await this.#muteLock?.[Symbol.asyncDispose]();
     this.#muteLock = null;
   }
 
+  get #maySkipLook(): boolean {
+    if (this.#settled === null) return false;
+    const { own, archive, changes } = this.#settled;
+    const mostMs = this.#isWatched(own.locks)
+      ? Math.min(IDLE_MS.amongPeers, archive.policy.takeoverMs / BEATS_PER_TAKEOVER / 2)
+      : IDLE_MS.alone;
+    return this.#sinceLookMs < mostMs && archive.progress.isIdleSince(changes) &&
+      !isOutdated(archive) && own.alerts?.length === 0 && this.#isCurrent(own);
+  }
+
   async #look(isReady: boolean): Promise<void> {
-    const { archive } = this;
+    const { archive } = this, { changes } = archive.progress;
     this.#lock ??= await holdLock(archive, this.id);
     // A reloaded configuration must not seem to be newer than the drains that follow.
     await archive.home.drainsBefore(archive.policy);
@@ -114,6 +134,7 @@ export class Member implements AsyncDisposable {
     this.#hasLooked = true;
     this.#watchKeeper(hasKeeper);
     await this.#keepEntry(own, scope);
+    if (hasKeeper && own !== undefined) this.#settled = { own, archive, changes };
   }
 
   /** A later term exists. */
@@ -139,7 +160,7 @@ export class Member implements AsyncDisposable {
     for (const [id, entry] of roster) {
       if (!isNew && this.term === null && entry.term === 0) continue;
       const isSilent = owesBeats(entry) && entry.beat === this.peers.get(id)?.beat;
-      const silentMs = isSilent ? (silences.get(id) ?? 0) + LOOK_MS : 0;
+      const silentMs = isSilent ? (silences.get(id) ?? 0) + this.#sinceLookMs : 0;
       const hasEnded = await lifeOf(archive, id, entry, scope) === "ended";
       this.#silentMs.set(id, silentMs);
       if (!hasEnded && silentMs < archive.policy.takeoverMs) continue;
@@ -176,14 +197,21 @@ export class Member implements AsyncDisposable {
 
   async #keepEntry(own: Entry | undefined, locks: string): Promise<void> {
     const term = this.term?.nr ?? 0, isBusy = term > 0 || this.hasJobs;
-    this.#sinceBeatMs += LOOK_MS;
-    // Without locks even a lone agent beats, for `status` on other nodes.
-    const isWatched = this.peers.size > 0 || locks !== EVERYWHERE;
-    const isDue = isWatched && owesBeats({ isBusy, locks }) &&
+    this.#sinceBeatMs += this.#sinceLookMs;
+    const isDue = this.#isWatched(locks) && owesBeats({ isBusy, locks }) &&
       this.#sinceBeatMs * BEATS_PER_TAKEOVER >= this.archive.policy.takeoverMs;
-    const isCurrent = own?.term === term && own.isBusy === isBusy && own.locks === locks &&
+    if (isDue || own?.locks !== locks || !this.#isCurrent(own)) await this.#write(term, locks);
+  }
+
+  /** Without locks even a lone agent beats, for `status` on other nodes. */
+  #isWatched(locks: string): boolean {
+    return this.peers.size > 0 || locks !== EVERYWHERE;
+  }
+
+  #isCurrent(own: Entry): boolean {
+    const term = this.term?.nr ?? 0;
+    return own.term === term && own.isBusy === (term > 0 || this.hasJobs) &&
       `${own.storesOn}` === `${targetsInUse(this.archive.policy)}` && this.#tellsTroubles(own);
-    if (isDue || !isCurrent) await this.#write(term, locks);
   }
 
   get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince" | "lacksBytes" | "lacksRoom">> {

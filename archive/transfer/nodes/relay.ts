@@ -126,5 +126,6 @@ export class Relay implements Waiters {
       else strangers.add(agent);
     }
     [this.#requests, this.#strangers] = [requests, strangers];
+    if (requests.length > 0) await this.archive.volume.endAwaitingNews();
   }
 }

@@ -13,6 +13,8 @@ const LEAST_MEMORY_MS = 10_000, MOST_MEMORY_MS = 600_000;
 const LEAST_GROWTH = 0.01;
 /** Longer than staged files are spared. */
 const STUCK_MS = 90_000;
+/** Longer than a writing node takes between two commits. */
+const CALM_MS = 15_000;
 
 export class Pressure {
   /** Some mount holds its writers back. */
@@ -52,6 +54,11 @@ export class Pressure {
   /** It has also freed nothing for a while. */
   isStuckAt(now: number): boolean {
     return this.#short !== null && now - this.#short.since >= this.stuckMs;
+  }
+
+  /** No node has taken space for a while, and any that runs short would wait for the keeper. */
+  isCalm({ clock, policy }: Agent): boolean {
+    return !this.isHigh && policy.writeWaitMs > 0 && Math.abs(clock.now() - this.busyAt) > CALM_MS;
   }
 
   get isHigh(): boolean {

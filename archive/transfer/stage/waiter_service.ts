@@ -12,7 +12,6 @@ import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { isColdFailure, survivable, TargetError } from "../../base/errors.ts";
-import { POLL, pollAfter } from "../../base/pauses.ts";
 import { together } from "../../base/together.ts";
 import { type Agent, renewedAgent } from "../agent.ts";
 import type { Policy } from "../../base/policy/policy.ts";
@@ -23,6 +22,7 @@ import { Copies } from "../../stored/copies/copies.ts";
 import { atHandOnly, NotAtHandError, type Via } from "../read/fetch.ts";
 import { isOpenForWriting } from "../space/release.ts";
 import { FetchAhead } from "./fetch_ahead.ts";
+import { Lookout } from "./lookout.ts";
 import { Prepaid } from "../read/prepaid.ts";
 import { Progress } from "./progress.ts";
 import { lacksStagingRule, overLimit, RefusalError, RefusalLog } from "../read/refusals.ts";
@@ -96,12 +96,10 @@ export class WaiterService {
   /** Ends only by throwing, when the agent stops or the mount is lost, and after its work has. */
   async run(): Promise<never> {
     try {
-      for (let quietMs = 0; this.#thrown.length === 0;) {
+      using lookout = new Lookout(this.first);
+      while (this.#thrown.length === 0) {
         await this.#poll();
-        if (!this.#waits.isIdle) quietMs = 0;
-        const pause = pollAfter(POLL.newWaiters, quietMs);
-        await this.agent.clock.sleep(pause);
-        quietMs += pause;
+        await lookout.pause(!this.#waits.isIdle || this.#working.size + this.#thrown.length > 0);
       }
       throw this.#thrown[0];
     } finally {

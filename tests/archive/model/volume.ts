@@ -430,6 +430,9 @@ export function modelVolume(
           })),
         ];
       }),
+    // As a mount of the kernel module.
+    awaitNews: () => Promise.resolve(null),
+    endAwaitingNews: () => Promise.resolve(),
     failWaiters: (ino, errno, offset) =>
       call("failWaiters", () => {
         // On a mount they would have kept it from going. Here they go with it, as in `waiters`.
