@@ -161,7 +161,7 @@ OURS = {
     "CHANGE_INODES": lambda: ioctl(0x4020E883, fd=reading(top)),
     "LOOKUP_NAMES": lambda: ioctl(0x4020E884, fd=reading(top)),
     "READ_WRITER_MAPS": lambda: ioctl(0x4020E887, fd=reading(top)),
-    "AWAIT_NEWS": lambda: ioctl(0xC010E888, fd=reading(top)),
+    "AWAIT_NEWS": lambda: ioctl(0xc010e888, fd=reading(top)),
     "MAKE_INODES": lambda: ioctl(0x4020E885, fd=reading(top)),
     "FINISH_DIRECTORIES": lambda: ioctl(0x4020E886, fd=reading(top)),
 }

@@ -199,4 +199,11 @@ Deno.test("index: positions in order, an inode once at each", async () => {
   assert.deepEqual(await read([5, 0n, 0n], [5, U64_MAX, 0n]), [`5.100 = ${x}`, `5.100 = ${y}`]);
   await unset(b, x!, "scoutfs.hide.indx.b.5.100");
   assert.deepEqual(await read([5, 0n, 0n], [5, U64_MAX, 0n]), [`5.100 = ${y}`]);
+
+  for (const major of [4, 6]) await set(b, x!, `scoutfs.indx.${major}.1`);
+  const { commits } = b.m.fs.trans;
+  assert.deepEqual(await read([5, 0n, 0n], [5, U64_MAX, 0n]), [`5.100 = ${y}`]);
+  assert.deepEqual(await totals(b), []);
+  assert.equal(b.m.fs.trans.commits, commits, "what has not changed is read without a commit");
+  assert.deepEqual(await read([4, 1n, BigInt(x!)], [4, 1n, BigInt(x!)]), [`4.1 = ${x}`]);
 });
