@@ -475,6 +475,24 @@ for i in range(1, 1100, 2): os.pwrite(fd, b"x", i * 4096)'; truncate -s +8192 sp
     if (!m.referenceCalls) assert.deepEqual(errnos(await ro.make([whole(top("ro"))])), [E.EROFS]);
   },
 
+  async "a reader ends the wait for news, and a killed caller does not stay in it"(m, v) {
+    const seen = await m.awaitNews({ waiters: 0, changes: 0 }, { ms: 0, ofChanges: false });
+    if (m.referenceCalls) return assert.equal(seen, null);
+    const { ino } = await released(m, "news", random(9)), reading = run("cat", [`${v.mnt}/news`]);
+    const { waiters } = (await m.awaitNews(seen!, { ms: 1e9, ofChanges: false }))!;
+    assert.notEqual(waiters, seen!.waiters);
+    let isReading = true;
+    for (reading.finally(() => isReading = false); isReading; await pause(10)) {
+      await m.failWaiters(ino, E.EIO);
+    }
+    const script = `import fcntl, os, signal, struct
+ask = lambda arg: fcntl.ioctl(os.open("${v.mnt}", 0), 0xc010e888, arg)
+counts = ask(bytes(16))[:8]
+signal.setitimer(signal.ITIMER_REAL, 0.1)
+while True: counts = ask(counts + struct.pack("<II", 10**9, 0))[:8]`;
+    assert.equal((await run("python3", ["-c", script])).code, 128 + 14, "ended by SIGALRM");
+  },
+
   async "a killed mount stays dead"(m, v) {
     const info = await written(m, "last", random(9)), { ino } = info;
     await using file = await m.open(ino);
