@@ -45,6 +45,7 @@ export const IOC_CHANGE_INODES = ioc(W, 131, 32);
 export const IOC_LOOKUP_NAMES = ioc(W, 132, 32);
 export const IOC_MAKE_INODES = ioc(W, 133, 32);
 export const IOC_FINISH_DIRECTORIES = ioc(W, 134, 32);
+export const LISTING_BYTES = 16_000, IOC_LIST_DIRECTORY = ioc(WR, 137, LISTING_BYTES);
 export const IOC_READ_WRITER_MAPS = ioc(W, 135, 32);
 // ioctl_news.ts
 export const IOC_AWAIT_NEWS = ioc(WR, 136, 16);

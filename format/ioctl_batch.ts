@@ -31,6 +31,12 @@
  *                      output:  a u32 errno for each
  *     READ_WRITER_MAPS request: u64 group number of a writer map (writer_maps.ts)
  *                      output:  128 bytes for each
+ *
+ * LIST_DIRECTORY is for one inode. Its request and output lie in its argument, which has no pointers.
+ *
+ *                      request: u64 directory, u64 position, u64 end; the last two are 0 at first
+ *                      output:  the next request, whose position is its end if all is listed; then as
+ *                               many entries as the call returns: u64 ino, u32 stored type, bytes name
  */
 
 import { FormatError, getI64, getU64, setI64, setU64 } from "./bytes.ts";

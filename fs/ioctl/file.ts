@@ -48,7 +48,7 @@ import {
   returns,
   returnsStruct,
 } from "./request.ts";
-import { visitXattrs } from "../ops/xattr.ts";
+import { isHidden, visitXattrs } from "../ops/xattr.ts";
 
 /** interfaces §9.5. */
 export function statMore(fs: Fs, rq: IoctlRequest): IoctlReply | Promise<IoctlReply> {
@@ -159,8 +159,8 @@ function hiddenNames(
   let hash = hashPos;
   let id = idPos;
   let used = 0;
-  visitXattrs(op, fs, ino, hashPos, clampU64(idPos), (found, hidden) => {
-    if (!hidden) return true;
+  visitXattrs(op, fs, ino, hashPos, clampU64(idPos), (found) => {
+    if (!isHidden(found)) return true;
     const bytes = found.name.length + 1;
     if (used + bytes > room) return false;
     const name = new Uint8Array(bytes);

@@ -23,6 +23,7 @@ import {
   IOC_GET_REFERRING_ENTRIES,
   IOC_INJECT_TOTL_DELTA,
   IOC_INO_PATH,
+  IOC_LIST_DIRECTORY,
   IOC_LISTXATTR_HIDDEN,
   IOC_LOOKUP_NAMES,
   IOC_MAKE_INODES,
@@ -67,6 +68,7 @@ import {
   statMore,
 } from "./file.ts";
 import { readXattrIndex, readXattrTotals, searchXattrsIoctl } from "./finding.ts";
+import { listDirectory } from "./list_directory.ts";
 import { finishDirectories, lookupNames, makeInodes } from "./make_inodes.ts";
 import { addQuotaRule, deleteQuotaRule, getQuotaRules } from "./quota.ts";
 import { readFiles } from "./read_files.ts";
@@ -117,6 +119,7 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_DESCRIBE_INODES, describeInodes],
   [IOC_READ_FILES, readFiles],
   [IOC_CHANGE_INODES, changeInodes],
+  [IOC_LIST_DIRECTORY, listDirectory],
   [IOC_LOOKUP_NAMES, lookupNames],
   [IOC_MAKE_INODES, makeInodes],
   [IOC_FINISH_DIRECTORIES, finishDirectories],
@@ -132,6 +135,7 @@ const OUR_OWN = [
   IOC_DESCRIBE_INODES,
   IOC_READ_FILES,
   IOC_CHANGE_INODES,
+  IOC_LIST_DIRECTORY,
   IOC_LOOKUP_NAMES,
   IOC_MAKE_INODES,
   IOC_FINISH_DIRECTORIES,

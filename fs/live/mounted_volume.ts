@@ -20,12 +20,14 @@ import { isByteLocked, lockByte, lockByteAlone, locksHoldEverywhere } from "./by
 import { Descriptor, IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
 import { walk, type WalkIndex } from "./finding.ts";
+import { listByNumber } from "./listing.ts";
 import { batchMakingCalls, type MakingCalls } from "./making_calls.ts";
 import { type LiveMount, openMount } from "./mount.ts";
 import { VolumeNames } from "./names.ts";
 import { each, type InodeCalls, setFields, singleCalls } from "./single_calls.ts";
 import {
   type DataWaiter,
+  type DirectoryEntry,
   EVERYWHERE,
   type InodeFields,
   type Link,
@@ -98,6 +100,8 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
   readonly lookupAll: Volume["lookupAll"];
   readonly make: Volume["make"];
   readonly finishDirectories: Volume["finishDirectories"];
+  /** False once the mount has refused that ioctl. */
+  #listsByNumber = true;
   /** False once the mount has refused to give the details of its waiters. */
   #tellsOfWaiters = true;
 
@@ -143,6 +147,18 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     const [found] = await this.making.lookupAll([link]);
     if (found instanceof FsError) throw found;
     return found;
+  }
+
+  override async *list(dir: number): AsyncGenerator<DirectoryEntry[]> {
+    if (this.#listsByNumber && !this.referenceCalls) {
+      try {
+        return yield* listByNumber(this.mount, dir);
+      } catch (e) {
+        if (errnoOf(e) !== ENOTTY) throw e;
+        this.#listsByNumber = false;
+      }
+    }
+    yield* super.list(dir);
   }
 
   /** A symbolic link at the end of `path` is not followed. */

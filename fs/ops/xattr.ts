@@ -74,7 +74,7 @@ export function getXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint8Ar
 
 /**
  * Visits the attributes of `ino` from (`hash`, `id`) on, in that order, until `visit` returns
- * false; `hidden`: has the name the hide tag?
+ * false.
  */
 export function visitXattrs(
   op: Op,
@@ -82,7 +82,7 @@ export function visitXattrs(
   ino: number,
   hash: number,
   id: number,
-  visit: (found: FoundXattr, hidden: boolean) => boolean,
+  visit: (found: FoundXattr) => boolean,
 ): void {
   const lock = fs.locks.inode(ino);
   op.lock(lock, LOCK_READ);
@@ -92,10 +92,14 @@ export function visitXattrs(
     const item = fs.items.next(op, lock, key, last);
     if (item === null) return;
     const found = readHead(item);
-    const tags = parseTags(found.name);
-    if (!visit(found, tags > 0 && (tags & TAG_HIDE) !== 0)) return;
+    if (!visit(found)) return;
     key = xattrKey(ino, found.hash, found.id, LAST_PART).inc();
   }
+}
+
+export function isHidden({ name }: FoundXattr): boolean {
+  const tags = parseTags(name);
+  return tags > 0 && (tags & TAG_HIDE) !== 0;
 }
 
 /**
@@ -110,8 +114,8 @@ export function listXattr(op: Op, fs: Fs, ino: number): Uint8Array {
   // guards their values.
   const seesTrusted = () =>
     fs.credentials.sees(caller) ? fs.credentials.capable(caller, CAP_SYS_ADMIN) : caller.uid === 0;
-  visitXattrs(op, fs, ino, 0, 0, (found, hidden) => {
-    if (!hidden && (!isTrustedXattr(found.name) || seesTrusted())) {
+  visitXattrs(op, fs, ino, 0, 0, (found) => {
+    if (!isHidden(found) && (!isTrustedXattr(found.name) || seesTrusted())) {
       names.push(found.name);
       bytes += found.name.length + 1;
     }

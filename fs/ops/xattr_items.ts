@@ -51,7 +51,8 @@ export function readHead(item: Item): FoundXattr {
   if (key.fourth !== 0) throw new CorruptError(`xattr part ${key} without a part 0`);
   if (key.secondHi !== 0) throw new CorruptError(`xattr ${key} has a hash of more than 32 bits`);
   if (val.length < Xattr.SIZE) throw new CorruptError(`xattr ${key} of ${val.length} bytes`);
-  const { nameLen, valLen } = Xattr.at(val);
+  // Making a view of the header would cost more than all the rest.
+  const valLen = val[0] | val[1] << 8, nameLen = val[2];
   const bytes = Xattr.SIZE + nameLen + valLen;
   if (nameLen === 0 || val.length !== Math.min(bytes, XATTR_PART_SIZE)) {
     throw new CorruptError(`xattr ${key} of ${val.length} bytes has lengths ${nameLen}, ${valLen}`);

@@ -160,6 +160,7 @@ OURS = {
     "READ_FILES": lambda: ioctl(0x4020E882, fd=reading(top)),
     "CHANGE_INODES": lambda: ioctl(0x4020E883, fd=reading(top)),
     "LOOKUP_NAMES": lambda: ioctl(0x4020E884, fd=reading(top)),
+    "LIST_DIRECTORY": lambda: ioctl(0xFE80E889, 1, fd=reading(top)),
     "READ_WRITER_MAPS": lambda: ioctl(0x4020E887, fd=reading(top)),
     "AWAIT_NEWS": lambda: ioctl(0xc010e888, fd=reading(top)),
     "MAKE_INODES": lambda: ioctl(0x4020E885, fd=reading(top)),

@@ -139,6 +139,19 @@ const CASES: Record<string, (m: MountedVolume, v: TestVolume) => Promise<void>> 
     await assert.rejects(m.inodeOf(`${v.mnt}/out/`), /is not in the volume at/);
   },
 
+  async "a long listing has each entry once, and none that is made meanwhile"(m) {
+    const parent = await m.create(top("long"), { mode: L.S_IFDIR | 0o755 });
+    const names = Array.from({ length: 300 }, (_, i) => `${i}`.padEnd(255, "n")), listed = [];
+    const create = (name: string) => m.create({ parent, name }, { mode: L.S_IFREG | 0o600 });
+    for (const name of names) await create(name);
+    for await (const entries of m.list(parent)) {
+      await create(`late${listed.push(...entries.map(({ name }) => name))}`);
+    }
+    assert.deepEqual(listed, names);
+    await assert.rejects(collect(m.list(await create("file"))), { errno: E.ENOTDIR });
+    await assert.rejects(collect(m.list(NONE)), { errno: E.ENOENT });
+  },
+
   async "directories beyond PATH_MAX, and under another mount"(m, v) {
     const dir = { mode: L.S_IFDIR | 0o755 }, name = "d".repeat(255);
     let parent = 1;

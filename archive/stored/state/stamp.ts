@@ -130,13 +130,14 @@ function pieceAt(
   if (match === null) return null;
   const [, format, dataSeq, size, bytes, pack, data, chunkBytes, tableSum, ...within] = match;
   if ((format === "1") !== (tableSum === undefined)) return null;
-  let piece: Piece = { pack, ...extentOf(offset, +bytes, data) };
-  if (tableSum) {
-    const kind = format === "3" && { chained: true as const };
-    piece = { ...piece, table: { chunkBytes: +chunkBytes, sha256: tableSum, ...kind } };
-  }
-  if (within[0]) piece = { ...piece, within: extentOf(+within[0], +within[1], within[2]) };
-  if (suffix === ".changing") piece = { ...piece, changing: true };
+  const kind = format === "3" && { chained: true as const };
+  const piece: Piece = {
+    pack,
+    ...extentOf(offset, +bytes, data),
+    ...tableSum && { table: { chunkBytes: +chunkBytes, sha256: tableSum, ...kind } },
+    ...within[0] && { within: extentOf(+within[0], +within[1], within[2]) },
+    ...suffix === ".changing" && { changing: true },
+  };
   const found = { dataVersion, dataSeq: +dataSeq, size: +size, piece };
   return suffix === ".unfinished" ? { ...found, isUnfinished: true } : found;
 }
