@@ -19,6 +19,8 @@ import type { Agent } from "../transfer/agent.ts";
 export const CHORES_MS = 10_000;
 /** The `idleMs` of a job that only a change of the volume or the configuration gives work. */
 export const IDLE_MS = 60_000;
+/** That of a job which the time, a target or another node can give work too. */
+export const IDLE_CHORES_MS = 30_000;
 /** Between two runs of a job whose work is due once in hours or days. */
 export const UPKEEP_MS = 3_600_000;
 
@@ -27,7 +29,7 @@ export interface Pace {
   readonly everyMs: number;
   /** The pause after a run that has achieved something, if that is another. */
   readonly busyMs?: number;
-  /** The pause after a run that has found nothing, for as long as the mount stays idle. */
+  /** The least pause after a run that has found nothing, for as long as the mount stays idle. */
   readonly idleMs?: number;
   /** The pause after a failure. Absent: a backoff up to the usual pause. */
   readonly retryMs?: number;
@@ -68,11 +70,10 @@ export function pauseAfter(
     const pause = retryMs ?? Math.min(backoff(BACKOFF.job, failuresInARow), everyMs);
     return pause + restAfter(tookMs, share.failed ?? SHARE.repeated);
   }
-  if (isIdle && pace.idleMs && result.progress === "none" && result.problems.length === 0) {
-    return pace.idleMs;
-  }
   const pause = { none: everyMs, some: busyMs, more: 0 }[result.progress];
-  return Math.min(pause + restAfter(tookMs, share[result.progress] ?? SHARE.all), mostMs);
+  const usual = Math.min(pause + restAfter(tookMs, share[result.progress] ?? SHARE.all), mostMs);
+  const hasFoundNothing = result.progress === "none" && result.problems.length === 0;
+  return isIdle && hasFoundNothing ? Math.max(usual, pace.idleMs ?? 0) : usual;
 }
 
 /** For work that does all that is due in each run, and throws its only problem. */

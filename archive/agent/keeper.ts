@@ -21,7 +21,17 @@ import { followChanges, recordStorage } from "../upkeep/verify/following.ts";
 import { watchCatalog } from "../upkeep/verify/mend_catalog.ts";
 import { BEAT_MS, Forecaster } from "./forecaster.ts";
 import { followGateway } from "./gateway.ts";
-import { attempt, check, chore, CHORES_MS, IDLE_MS, type Job, runStep, UPKEEP_MS } from "./job.ts";
+import {
+  attempt,
+  check,
+  chore,
+  CHORES_MS,
+  IDLE_CHORES_MS,
+  IDLE_MS,
+  type Job,
+  runStep,
+  UPKEEP_MS,
+} from "./job.ts";
 import { Scheduler } from "./scheduler.ts";
 import {
   applyingRules,
@@ -60,10 +70,10 @@ interface Manner {
 }
 
 const often = (name: string, run: Job["run"]): Job => ({ name, run, pace: { everyMs: CHORES_MS } });
-const afterChanges = (name: string, run: Job["run"]): Job => ({
+const oftenIfBusy = (name: string, run: Job["run"], idleMs = IDLE_CHORES_MS): Job => ({
   name,
   run,
-  pace: { everyMs: CHORES_MS, idleMs: IDLE_MS },
+  pace: { everyMs: CHORES_MS, idleMs },
 });
 const hourly = (name: string, run: Job["run"]): Job => ({
   name,
@@ -91,11 +101,15 @@ const table = ({ pressure, catalog, stageQueued, ...manner }: Manner): Job[] => 
   // Scripts know the queue `TO_STAGE` by this name. Users' requests are "stage requests".
   often("requests", chore(stageQueued)),
   catalog.writing,
-  afterChanges("storing the configuration", chore(storeConfiguration)),
+  oftenIfBusy("storing the configuration", chore(storeConfiguration), IDLE_MS),
   extendingLocks,
-  often("repairing the catalog", check(watchCatalog)),
+  oftenIfBusy("repairing the catalog", check(watchCatalog)),
   catalog.indexing,
-  checkingFiles,
+  // Under pressure a file is written, stamped and released in short order, and one look will do.
+  {
+    ...checkingFiles,
+    pace: () => ({ everyMs: pressure.isHigh ? IDLE_MS : CHORES_MS, idleMs: IDLE_MS }),
+  },
   countingQuotas(manner.isStuck),
   hourly("recording the growth", chore(recordStorage)),
   often(
@@ -122,7 +136,7 @@ function standingJobs(pressure: Pressure, member: Member): Job[] {
       name: "answering writers",
       run: chore((agent) => forecaster.beat(agent)),
       pace: () =>
-        pressure.isHigh ? { everyMs: BEAT_MS } : { everyMs: 2 * BEAT_MS, idleMs: IDLE_MS / 2 },
+        pressure.isHigh ? { everyMs: BEAT_MS } : { everyMs: 2 * BEAT_MS, idleMs: IDLE_CHORES_MS },
     },
     {
       name: "watching the space",
@@ -135,8 +149,11 @@ function standingJobs(pressure: Pressure, member: Member): Job[] {
       pace: { everyMs: BEAT_MS, idleMs: IDLE_MS },
     },
     repairingForSpace(pressure, member),
-    often("reading the clock", watch("clock", (agent) => clockJump(agent, agent.clock.now()))),
-    afterChanges("checking its directory", watch("directory", ({ home }) => home.misplacement())),
+    oftenIfBusy(
+      "reading the clock",
+      watch("clock", (agent) => clockJump(agent, agent.clock.now())),
+    ),
+    oftenIfBusy("checking its directory", watch("directory", ({ home }) => home.misplacement())),
   ];
 }
 

@@ -15,7 +15,7 @@ import { Pressure } from "../transfer/space/pressure.ts";
 import { releasePass } from "../transfer/space/release.ts";
 import { followPins } from "../transfer/stage/pinned.ts";
 import { mendPacksOf } from "../upkeep/verify/mend.ts";
-import { attempt, chore, CHORES_MS, IDLE_MS, type Job } from "./job.ts";
+import { attempt, chore, CHORES_MS, IDLE_CHORES_MS, IDLE_MS, type Job } from "./job.ts";
 
 const MOST_COPY_PAUSE_MS = 300_000;
 /** Between two looks at the free space, while there is plenty. */
@@ -156,5 +156,5 @@ export const followingPins: Job = {
   run: chore(async (agent) => {
     if (!await hasPins(agent) || await isAdopted(agent)) await followPins(agent);
   }),
-  pace: { everyMs: CHORES_MS },
+  pace: { everyMs: CHORES_MS, idleMs: IDLE_CHORES_MS },
 };

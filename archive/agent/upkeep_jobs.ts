@@ -23,7 +23,7 @@ import {
   check,
   chore,
   CHORES_MS,
-  IDLE_MS,
+  IDLE_CHORES_MS,
   type Job,
   type Pace,
   runStep,
@@ -57,7 +57,11 @@ export const repairing: Job = {
     return { progress: await mendIncomplete(agent) ? "some" : "none", problems };
   },
   // Packs that cannot be repaired now are no failure of the job, and are read again each time.
-  pace: { everyMs: CHORES_MS, share: { none: SHARE.repeated } },
+  pace: ({ targets, destinations }) => ({
+    everyMs: CHORES_MS,
+    idleMs: targets.keys().some((name) => destinations.isFailing(name)) ? 0 : IDLE_CHORES_MS,
+    share: { none: SHARE.repeated },
+  }),
   wakeCount: ({ progress }) => progress.extendedPacks,
 };
 
@@ -85,7 +89,7 @@ export const extendingLocks: Job = {
   },
 };
 
-export const checkingFiles: Job = {
+export const checkingFiles: Omit<Job, "pace"> = {
   name: "checking offline files",
   async run(agent) {
     const result = await runStep(agent, {
@@ -95,7 +99,6 @@ export const checkingFiles: Job = {
     await followChanges(agent);
     return result;
   },
-  pace: { everyMs: CHORES_MS, idleMs: IDLE_MS },
 };
 
 /** Its walk also finds the files that have come under other rules. */

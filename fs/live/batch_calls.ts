@@ -119,11 +119,14 @@ export async function call(
   command: number,
   count: number,
   input: BatchWriter,
-  room: number,
+  room: number | Uint8Array,
   flags = 0,
 ): Promise<{ result: number; out: BatchReader }> {
-  const output = new Uint8Array(room), arg = writer(BATCH_ARGUMENT_BYTES);
-  arg.big(addressOf(input.buffer)).big(addressOf(output)).u32(input.at).u32(room).u32(count);
+  const output = typeof room === "number" ? new Uint8Array(room) : room;
+  const arg = writer(BATCH_ARGUMENT_BYTES);
+  arg.big(addressOf(input.buffer)).big(addressOf(output)).u32(input.at).u32(output.length).u32(
+    count,
+  );
   arg.u32(flags);
   const result = await root.ioctl(command, [arg.buffer, input.buffer, output], "ioctl", root.path);
   return { result, out: new BatchReader(output) };
@@ -151,6 +154,9 @@ async function measure(root: Descriptor, inos: number[]): Promise<(MeasuredInode
     .map(({ error, info, allocation }) => error ?? Object.assign(info!, { allocation }));
 }
 
+/** Most calls describe one inode, and a new buffer for each would cause full garbage collections. */
+const spareBuffers: Uint8Array[] = [], SPARE_BUFFERS = 16;
+
 async function readRecords(root: Descriptor, inos: number[], flags: number) {
   const all = inos.map((ino) => ({
     ino,
@@ -171,7 +177,9 @@ async function readRecords(root: Descriptor, inos: number[], flags: number) {
   for (let open = all; open.length > 0;) {
     const input = writer(open.length * REQUEST_BYTES);
     for (const { ino, from } of open) input.u64(ino).cursor(from);
-    const room = MAX_RECORD_BYTES + open.length * RECORD_BYTES;
+    const bytes = MAX_RECORD_BYTES + open.length * RECORD_BYTES, used = spareBuffers.pop();
+    const buffer = used && used.length >= bytes ? used : new Uint8Array(bytes);
+    const room = buffer.subarray(0, bytes);
     const { result, out } = await call(root, IOC_DESCRIBE_INODES, open.length, input, room, flags);
     for (let n = 0; n < result; n++) {
       const one = open[out.u32()];
@@ -186,6 +194,7 @@ async function readRecords(root: Descriptor, inos: number[], flags: number) {
       }
       one.from = out.cursor();
     }
+    if (spareBuffers.length < SPARE_BUFFERS) spareBuffers.push(buffer);
     open = open.filter(({ error, from }) => error === null && from.list !== END);
   }
   return all;

@@ -167,6 +167,11 @@ async function change(
     if ((found.stat.mode & S_IFMT) !== S_IFREG) {
       throw new FsError(EINVAL, `inode ${ino} is no file`);
     }
+    if (range !== undefined) {
+      // Stores to mappings outside the range must count as a change too.
+      await using open = await MountedFile.open(inodes, ino);
+      await open.version();
+    }
     await using file = await found.file.reopen(O_WRONLY);
     await file.release({ dataVersion: release, ...range });
     // Releasing no bytes checks nothing.

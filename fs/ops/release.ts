@@ -110,7 +110,8 @@ function releaseStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   const end = blocksOf(h.inode.size);
   if (from >= end) return removeStep(op, fs, h, from, range.last, false);
   const next = removeStep(op, fs, h, from, Math.min(range.last, end - 1), true);
-  return next === "done" && range.last >= end ? end : next;
+  // Behind the end of a file without online blocks, `releaseRestStep` frees all, if there is anything.
+  return next === "done" && range.last >= end && h.inode.onlineBlocks > 0 ? end : next;
 }
 
 /** The rest of a release: a file without online blocks keeps nothing behind its end. */

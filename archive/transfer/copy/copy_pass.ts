@@ -18,7 +18,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { changeAll, millisecondsOf } from "../../stored/state/inodes.ts";
 import { awaitsItsImport } from "../../stored/state/origin.ts";
 import { FOREVER, isBefore, TO_COPY } from "../../stored/state/queues.ts";
-import { noteChanges, oldestNote } from "./ages.ts";
+import { lastLook, noteChanges, oldestNote } from "./ages.ts";
 import { copyChanging } from "./changing.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../../stored/copies/copies.ts";
@@ -218,6 +218,7 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: Team) {
   }, team?.isCalledOff);
   const { packs } = copier, noted = await oldestNote(agent);
   if (team !== undefined) packs.deviceBytes = (await volume.dataSpace()).total;
+  packs.isBesideLooks = team === undefined;
   let unsettled: Subject[] = [], oldest: number | null = null, trouble: string | null = null;
   async function* announced(walk: Walk) {
     for await (const entries of shared(agent, walk, settleMs, team)) {
@@ -258,7 +259,13 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: Team) {
   // The look can chase a writer on another node for minutes, while nothing is copied or freed.
   const copiedAt = clock.now(), mostMs = Math.max(LEAST_LOOK_MS, LOOK_SHARE * (copiedAt - began));
   const mayCopy = () => pressure?.hasWriters === true && !packs.areAllBlocked;
-  await noteChanges(agent, () => mayCopy() && Math.abs(clock.now() - copiedAt) > mostMs);
+  // Under pressure the next pass follows at once, and copies the files that a look would note.
+  const sinceLookMs = pressure?.isHigh && !cursor.isHeld
+    ? copiedAt - (await lastLook(agent)).at
+    : Infinity;
+  if (Math.abs(sinceLookMs) >= Math.min(MOST_FOLLOWING_MS, agent.policy.copyWithinMs / 10)) {
+    await noteChanges(agent, () => mayCopy() && Math.abs(clock.now() - copiedAt) > mostMs);
+  }
   const times = [oldest, await oldestNote(agent)].filter((time) => time !== null);
   monitor.since.oldestUncopied = oldest = times.length > 0 ? Math.min(...times) : null;
   const problems = trouble === null ? [] : [problem("reading inodes", "file", trouble)];

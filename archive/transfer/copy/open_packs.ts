@@ -143,6 +143,8 @@ export class OpenPacks implements AsyncDisposable {
   position = START;
   /** Of the data device, where files should be stamped in small enough steps to keep it from filling. */
   deviceBytes = Infinity;
+  /** Whether the keeper may look for changes (ages.ts) before these packs' files are stamped. */
+  isBesideLooks = true;
   /** Oldest first. */
   readonly #open = new Map<string, OpenPack>();
   /** Oldest first. They are closed in this order, and before any that is open. */
@@ -494,6 +496,7 @@ export class OpenPacks implements AsyncDisposable {
         this.tell(outcome);
       });
       await forgetNames(this.agent, batch.flatMap(({ links }) => links));
+      if (!this.isBesideLooks) continue;
       await noteChangedDuringCopy(
         this.agent,
         batch.filter(({ stamp }) => !isChanging(stamp.pieces))

@@ -1,5 +1,6 @@
 /**
- * Freeing the space of files that the archive has; what was not read for longest goes first.
+ * Freeing the space of files that the archive has; what was not read for longest goes first. Files
+ * go in runs: each is described once and changed once, and a run takes one commit.
  *
  * Invariants:
  * - A release needs a committed stamp of the present version, and every copy that the rule asks for
@@ -13,15 +14,19 @@ import { SM_SIZE } from "../../../format/constants.ts";
 import { EAGAIN, EBUSY, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
-import type { InodeChange, Position, Range, Volume } from "../../../fs/live/volume.ts";
+import type { InodeChange, InodeInfo, Position, Range, Volume } from "../../../fs/live/volume.ts";
 import { isOutdated } from "../../base/env.ts";
-import { survivable } from "../../base/errors.ts";
-import { inFlight } from "../../base/in_flight.ts";
 import { type Agent, renewedAgent } from "../agent.ts";
 import { endOf } from "../../stored/pack/sparse_map.ts";
 import { timeText } from "../../base/policy/times.ts";
 import { isDamaged, REPAIR_ADVICE } from "../../stored/state/damage.ts";
-import { changeAll, changeOne, describeOne, millisecondsOf } from "../../stored/state/inodes.ts";
+import {
+  changeAll,
+  changeOne,
+  describeOne,
+  describeReadable,
+  millisecondsOf,
+} from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
 import {
   HELD_NAMES,
@@ -40,14 +45,15 @@ import {
   type Outcome,
   outcome,
   type Subject,
+  subjectsOf,
   survey,
   type Tell,
 } from "../../stored/copies/survey.ts";
 import { filesBeingWritten, readSpaceState } from "../../stored/state/space.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 
-/** Files whose beginning stays online are released one by one. */
-const FILES_AT_ONCE = 8;
+/** The queue is described in steps of so many files, until they hold what is to be freed. */
+const DESCRIBED_AT_ONCE = 128;
 /** For so long watermarks spare a staged file, so that its reader gets to read it. */
 export const GRACE_MS = 60_000;
 /** The same while writers wait. */
@@ -194,18 +200,19 @@ async function release(
   pinsOf: (file: Subject) => Pins,
   sparesWriters: boolean,
 ): Promise<(FsError | null)[]> {
-  const headed = new Map<Subject, FsError | null>();
-  await inFlight(FILES_AT_ONCE, files.filter((file) => headOf(file).length > 0), async (file) => {
-    const failure = await releaseExcept(volume, file, [headOf(file)], sparesWriters)
-      .then(() => null, survivable);
-    headed.set(file, failure);
-  });
-  const changed = await volume.change(files.map((file) => {
-    const { ino, dataVersion } = file.info, remove = RELEASABLE.entriesOf(file.info);
-    if (headed.get(file)) return { ino };
-    // The volume does that by itself only for a file that has no online block left.
-    if (headed.has(file)) {
-      return { ino, sparesWriters, remove, freeBehindEnd: volume.canFreeBehindEnd };
+  const failures = await volume.change(files.map((file) => {
+    const { ino, dataVersion, size } = file.info, remove = RELEASABLE.entriesOf(file.info);
+    if (headOf(file).length > 0) {
+      const range = without([blocksOf({ offset: 0, bytes: size })], [headOf(file)]).at(0);
+      // The volume does that by itself only for a file that has no online block left.
+      const freeBehindEnd = volume.canFreeBehindEnd;
+      return {
+        ino,
+        sparesWriters,
+        ...range && { release: dataVersion, range },
+        freeBehindEnd,
+        remove,
+      };
     }
     // The keeper would stage a pinned file again at once.
     const pins = pinsOf(file);
@@ -215,7 +222,6 @@ async function release(
     const set = ids.length > 0 ? heldEntries(ids) : [];
     return { ino, sparesWriters, release: dataVersion, set, remove };
   }));
-  const failures = files.map((file, i) => headed.get(file) ?? changed[i]);
   await volume.sync();
   if (!failures.some((e) => e?.errno === ENOSPC)) return failures;
   // On a full metadata device the release works, and only the entry in the queue stays.
@@ -282,12 +288,27 @@ export async function releaseAround(agent: Agent, file: Subject, kept: Range): P
   return freed > 0;
 }
 
+/** The first of the entries, whose files have `bytes` online if there are enough, and those files. */
+async function runOf(agent: Agent, queued: readonly Position[], bytes: number) {
+  const infos: InodeInfo[] = [], entries: Position[] = [];
+  for (const batch of batchesOf(queued, DESCRIBED_AT_ONCE)) {
+    agent.signal.throwIfAborted();
+    const found = await describeReadable(agent.volume, batch.map(({ ino }) => ino));
+    entries.push(...batch);
+    infos.push(...found);
+    for (const { onlineBlocks } of found) bytes -= onlineBlocks * SM_SIZE;
+    if (bytes <= 0) break;
+  }
+  const { files } = await subjectsOf(agent, infos);
+  return { entries, surveyed: new Map(files.map((file) => [file.info.ino, file])) };
+}
+
 /**
  * Takes out of the queue what does not belong there, and moves back what was read since it entered.
  * Returns the others that are older than all that moved, and where the queue goes on behind them.
  */
-async function tidy(agent: Agent, entries: readonly Position[], began: number) {
-  const surveyed = new Map((await survey(agent, entries)).files.map((f) => [f.info.ino, f]));
+async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
+  const began = agent.clock.now(), { entries, surveyed } = await runOf(agent, queued, bytes);
   const copies = await Copies.of(agent), changes: InodeChange[] = [], files = new Set<Subject>();
   const pinsOf = await pinsOfFiles(agent, [...surveyed.values()]);
   let horizon = FOREVER, next = entries[0];
@@ -337,14 +358,17 @@ export async function releaseOldest(
     if (outcome.result === "failed") first.monitor.logFailure("release", outcome);
   };
   let freed = 0;
-  for (let from = START; freed < bytes && !isOver();) {
+  for (let from = START, wasVain = false; freed < bytes && !isOver();) {
     const entries = await RELEASABLE.head(first.volume, until, from);
     if (entries.length === 0) break;
     const agent = renewedAgent(first);
-    const { files, next } = await tidy(agent, entries, agent.clock.now());
+    // Files that cannot go are passed in long runs, since each run asks the targets.
+    const { files, next } = await tidy(agent, entries, wasVain ? Infinity : bytes - freed);
     const written = await filesBeingWritten(agent);
     const idle = files.filter(({ info }) => !agent.staging.has(info.ino) && !written.has(info.ino));
-    freed += await releaseBatch(agent, idle, log, { enough: bytes - freed });
+    const gained = await releaseBatch(agent, idle, log, { enough: bytes - freed });
+    freed += gained;
+    wasVain = gained === 0;
     from = next;
   }
   return freed;

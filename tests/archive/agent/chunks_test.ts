@@ -190,7 +190,7 @@ Deno.test("keep_online leaves a file's beginning, and a smaller file, online", a
 });
 
 Deno.test("keep_online releases nothing of a file that changes meanwhile", async () => {
-  for (const step of [/^version/, /^release/]) {
+  for (const step of [/^openForWriting/, /^release/]) {
     const { rig, file } = await released(["a"], { keepOnline: BLOCK });
     await rig.stage();
     rig.before(step, () => rig.disk.write(file.ino, 9 * BLOCK, rig.bytes(1)));

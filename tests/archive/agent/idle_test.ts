@@ -29,6 +29,63 @@ Deno.test("an idle agent makes fewer than 60 calls a second, and soon sees a wai
   assert.equal(await ended, KILLED);
 });
 
+/** An agent on a mount that tells of news, with the calls that it has made. */
+async function sleeper(rig: Rig) {
+  const { disk } = rig, calls: string[] = [], edit = disk.edit.bind(disk);
+  const env = rig.env({ step: (what) => void calls.push(what) });
+  let changes = 0;
+  disk.edit = (ino) => (changes++, edit(ino));
+  env.volume.awaitNews = async (seen, { ms, ofChanges }) => {
+    calls.push("awaitNews");
+    const isQuiet = () =>
+      disk.waiting.size === seen.waiters && !(ofChanges && changes > seen.changes);
+    for (const end = rig.now + ms; rig.now < end && isQuiet();) await env.clock.sleep(50);
+    return { waiters: disk.waiting.size, changes };
+  };
+  const ended = runAgent(await openArchive(env)).catch((e) => e);
+  const kill = async () => {
+    env.kill();
+    assert.equal(await ended, KILLED);
+  };
+  return { calls, [Symbol.asyncDispose]: kill };
+}
+
+Deno.test("where the mount tells of news, a new agent sleeps until a reader or a writer comes", async () => {
+  const rig = await Rig.make(["a"], { settleMs: 600_000 }), { disk } = rig, file = rig.file("f");
+  rig.set({ catalog: { ...rig.policy.catalog, everyMs: 3_600_000 } });
+  disk.capacity = 1 << 20;
+  await rig.release({ wait: true });
+  await using agent = await sleeper(rig);
+  await rig.sleep(5000);
+  const { calls } = agent;
+  let commits = calls.length = 0;
+  disk.onCommit = (changed) => commits += Math.sign(changed.length);
+  await rig.sleep(60_000);
+  assert.ok(calls.length < 180, `${calls.length} calls in a minute`);
+  assert.ok(calls.filter((what) => what === "describe").length < 70);
+  assert.ok(commits <= 1, `${commits} commits`);
+  disk.waiting.add(file.ino);
+  await rig.sleep(51);
+  file.reads();
+  await rig.sleep(30_000);
+  const large = rig.file("large", 950_000);
+  await rig.sleep(3000);
+  assert.ok(large.isOffline());
+});
+
+Deno.test("a sleeping agent takes over from a keeper that has ended, and from no other", async () => {
+  const rig = await Rig.make(["a"], { settleMs: 600_000, takeoverMs: 20_000 });
+  const terms = () => rig.log.filter((line) => /is the keeper|is silent/.test(line)).length;
+  await using first = await sleeper(rig);
+  await rig.sleep(2000);
+  await using _second = await sleeper(rig);
+  await rig.sleep(60_000);
+  assert.equal(terms(), 1);
+  await first[Symbol.asyncDispose]();
+  await rig.sleep(3000);
+  assert.equal(terms(), 2);
+});
+
 Deno.test("a waiter that stays listed after its error is not served without a pause", async () => {
   const rig = await Rig.make(), env = rig.env();
   let failed = 0;
