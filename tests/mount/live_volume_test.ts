@@ -13,6 +13,7 @@ import { collect } from "../../fs/live/finding.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { type InodeInfo, isMountLost, type WholeInode } from "../../fs/live/volume.ts";
 import { pause } from "../../fs/sys/pause.ts";
+import { OpenPath } from "../helpers/raw_ioctl.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
 
 const ODD = "a \n\udcff\ufeff€";
@@ -137,6 +138,21 @@ const CASES: Record<string, (m: MountedVolume, v: TestVolume) => Promise<void>> 
     assert.deepEqual([await m.lookup(top("one")), await m.lookup(top("two"))], [null, ino]);
     assert.equal(await m.inodeOf(`${v.mnt}/out`), link);
     await assert.rejects(m.inodeOf(`${v.mnt}/out/`), /is not in the volume at/);
+  },
+
+  async "a raw listing takes any position, and only the root's descriptor"(m, v) {
+    const parent = await m.create(top("raw"), { mode: L.S_IFDIR | 0o755 }), most = 2n ** 64n - 1n;
+    await m.create({ parent, name: "f" }, { mode: L.S_IFREG | 0o600 });
+    const list = (path: string, ...words: bigint[]) => {
+      using open = new OpenPath(path);
+      return open.ioctl(
+        0xfe80e889,
+        new Uint8Array(BigUint64Array.from(words).buffer.transfer(16_000)),
+      );
+    };
+    assert.deepEqual([0n, most].map((from) => list(v.mnt, BigInt(parent), from, most)), [1, 0]);
+    assert.throws(() => list(v.mnt, most), { errno: E.ENOENT });
+    assert.throws(() => list(`${v.mnt}/raw`, 1n), { errno: E.EINVAL });
   },
 
   async "a long listing has each entry once, and none that is made meanwhile"(m) {

@@ -84,11 +84,11 @@ export async function stageRun(
   copies: Copies,
   { room, via, onData, attributesOf = () => [] }: RunOptions,
 ): Promise<Subject[]> {
-  const { done } = agent.monitor, isLone = run.length === 1;
+  const isLone = run.length === 1;
   const count: Count = (bytes) => {
     agent.signal.throwIfAborted();
     onData?.(bytes);
-    done.staged.bytes += bytes;
+    agent.monitor.done.staged.bytes += bytes;
   };
   const checked = await (isLone ? search(run[0], copies, count, via) : read(run, copies, count));
   const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
@@ -101,7 +101,7 @@ export async function stageRun(
   const failures = isLone ? [await agent.change(changes[0])] : await agent.changeRun(changes);
   const staged = [...checked.keys()].filter((_, i) => failures[i] === null);
   room.bytes = Math.max(0, room.bytes - spaceOfRun(staged));
-  done.staged.files += staged.length;
+  agent.monitor.done.staged.files += staged.length;
   return staged;
 }
 
