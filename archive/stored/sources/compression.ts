@@ -5,6 +5,8 @@
  * so has compared every checksum that the input has.
  */
 
+import { pipeline, Readable } from "node:stream";
+import { createGunzip } from "node:zlib";
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { DamageError } from "../../base/errors.ts";
@@ -25,13 +27,15 @@ interface Compression {
   readonly lacksChecksum?: (head: Uint8Array) => boolean;
   /** Stands between the source and the program. */
   readonly filter?: (input: Chunks, onNoChecksum: () => void) => Chunks;
+  /** A faster way to unpack input that the program has accepted before. */
+  readonly again?: (input: Chunks) => Chunks;
 }
 
 /** The largest windows of xz and zstd take this much memory. */
 const XZ = ["xz", "-dc", "--memlimit=2GiB"], ZSTD = ["zstd", "-dcq", "--long=31"];
 const always = () => true;
 const COMPRESSIONS: readonly Compression[] = [
-  { magic: /^1f8b/, command: ["gzip", "-dc"] },
+  { magic: /^1f8b/, command: ["gzip", "-dc"], again: gunzipped },
   { magic: /^1f9d/, command: ["gzip", "-dc"], lacksChecksum: always },
   { magic: /^425a68/, command: ["bzip2", "-dc"] },
   { magic: /^fd377a585a00/, command: XZ, lacksChecksum: (head) => head[7] === 0 },
@@ -48,6 +52,19 @@ const GZIP_TRAILING_DATA = 2;
 
 export const compressionOf = (head: Uint8Array): Compression | undefined =>
   COMPRESSIONS.find(({ magic }) => magic.test(head.subarray(0, 8).toHex()));
+
+/** zlib takes half of gzip's time and compares the checksums too, but does not tell of data behind the end. */
+async function* gunzipped(input: Chunks): Chunks {
+  const packed = Readable.from(input, { highWaterMark: 1 });
+  try {
+    // A failure of the input also reaches the reader of the output.
+    yield* pipeline(packed, createGunzip({ chunkSize: 512 << 10 }), () => {});
+  } catch (e) {
+    throw e instanceof FsError
+      ? e
+      : new UnpackError(`it cannot be unpacked (${(e as Error).message})`);
+  }
+}
 
 function start([program, ...args]: readonly string[]): Deno.ChildProcess {
   const pipes = { stdin: "piped", stdout: "piped", stderr: "piped" } as const;

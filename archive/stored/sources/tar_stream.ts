@@ -83,7 +83,7 @@ class Input implements AsyncIterator<Uint8Array>, AsyncDisposable {
 /** Reads forward only. */
 async function readAt(bytes: Bytes, offset: number, length: number): Promise<Uint8Array> {
   if (offset < bytes.position) throw new FsError(EINVAL, "its data has gone by");
-  await bytes.pass(offset - bytes.position, () => {});
+  if (offset > bytes.position) await bytes.pass(offset - bytes.position, () => {});
   if (length === TAR_BLOCK && await bytes.isAtEnd()) throw lacksEnd(offset);
   return await bytes.take(length);
 }
@@ -94,6 +94,8 @@ export class TarStream implements Packed {
   readonly notChecked = new Set<NotChecked>();
   isDoubtful = false;
   #readings = 0;
+  /** An earlier reading has reached the end without a problem. */
+  #wasSound = false;
 
   constructor(
     private readonly stream: Stream,
@@ -118,6 +120,7 @@ export class TarStream implements Packed {
         yield this.#memberOf(header, bytes);
       }
       await requireEnd(bytes, bytes.position - TAR_BLOCK);
+      this.#wasSound = tar.hasEnded;
     } catch (e) {
       const first = survivable(e);
       if (first instanceof IncrementalDumpError && size !== null) throw first;
@@ -141,7 +144,8 @@ export class TarStream implements Packed {
   async #unpacked(packed: Input): Promise<Input> {
     const head = await packed.head(), compression = isTar(head) ? undefined : compressionOf(head);
     if (compression === undefined) return packed;
-    const { command, filter, lacksChecksum } = compression;
+    const { command, filter, lacksChecksum, again } = compression;
+    if (again && this.#wasSound) return new Input(again(packed.all()));
     const onNoChecksum = () => this.notChecked.add("no_checksum");
     if (lacksChecksum?.(head)) onNoChecksum();
     return new Input(outputOf(command, filter?.(packed.all(), onNoChecksum) ?? packed.all()));

@@ -17,7 +17,7 @@ import { parentOf } from "../history/paths.ts";
 import type { IsExcluded } from "./exclusions.ts";
 
 /** Of names, attributes and data. */
-const RUN_BYTES = 8 << 20;
+const RUN_BYTES = 4 << 20;
 const ENTRIES_PER_PAUSE = 16;
 
 export class Run {

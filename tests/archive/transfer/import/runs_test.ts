@@ -126,3 +126,14 @@ Deno.test("repeated names, links and large members keep their order among small 
   assert.equal(texts.join(""), "1\n2\n3\nf\ng\n");
   assert.equal(rig.text("in/large"), Deno.readTextFileSync(`${rig.place.dir}/large`));
 });
+
+Deno.test("a gzip file that is cut or spoilt between its two readings is called damaged", async () => {
+  for (const harm of ["truncate -s -8 t.tgz", "truncate -s -8 t.tgz; printf 12345678 >>t.tgz"]) {
+    using rig = await ImportRig.begin();
+    rig.sh(TREE);
+    const options = { volumeDevice: -1, idOf: () => null };
+    const listing = await listLocal(rig.env(), [`${rig.place.dir}/t.tgz`], options);
+    rig.sh(harm);
+    assert.match(`${await rig.import(listing)}`, /cannot be unpacked .* may be damaged/);
+  }
+});
