@@ -39,6 +39,7 @@
  *                               many entries as the call returns: u64 ino, u32 stored type, bytes name
  */
 
+import { Buffer } from "node:buffer";
 import { FormatError, getI64, getU64, setI64, setU64 } from "./bytes.ts";
 import { bytesOfText, textOfBytes } from "./text.ts";
 
@@ -102,6 +103,9 @@ class Packed {
 }
 
 export class BatchReader extends Packed {
+  /** The same bytes. It decodes UTF-8 without a window for each text. */
+  #texts: Buffer | undefined;
+
   u32(): number {
     return this.view.getUint32(this.skip(4), true);
   }
@@ -116,8 +120,11 @@ export class BatchReader extends Packed {
     return this.buffer.subarray(this.skip(length), this.at);
   }
   text(): string {
-    const length = this.u32();
-    return length === 0 ? "" : textOfBytes(this.bytes(length));
+    const start = this.skip(this.u32());
+    if (start === this.at) return "";
+    this.#texts ??= Buffer.from(this.view.buffer, this.view.byteOffset, this.view.byteLength);
+    const text = this.#texts.toString("utf8", start, this.at);
+    return text.includes("\ufffd") ? textOfBytes(this.buffer.subarray(start, this.at)) : text;
   }
   time(): { sec: number; nsec: number } {
     return { sec: getI64(this.view, this.skip(8)), nsec: this.u32() };

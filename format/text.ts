@@ -4,6 +4,8 @@
  * (Python's "surrogateescape"), which no valid UTF-8 decodes to: both directions are exact.
  */
 
+import { Buffer } from "node:buffer";
+
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const ESCAPE = 0xdc00;
@@ -64,6 +66,10 @@ export function bytesOfText(text: string): Uint8Array<ArrayBuffer> {
   }
   return bytes.slice(0, to);
 }
+
+/** Of `bytesOfText`, without making the bytes of a usual text. */
+export const byteLengthOf = (text: string): number =>
+  text.isWellFormed() ? Buffer.byteLength(text) : bytesOfText(text).length;
 
 const NAMED: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 

@@ -29,11 +29,11 @@ export const TAG_INDX = 2;
 export const TAG_SRCH = 4;
 export const TAG_TOTL = 8;
 
-const TAGS: readonly (readonly [Uint8Array, number])[] = [
-  [ascii("hide."), TAG_HIDE],
-  [ascii("indx."), TAG_INDX],
-  [ascii("srch."), TAG_SRCH],
-  [ascii("totl."), TAG_TOTL],
+const TAGS = [
+  { text: ascii("hide."), tag: TAG_HIDE },
+  { text: ascii("indx."), tag: TAG_INDX },
+  { text: ascii("srch."), tag: TAG_SRCH },
+  { text: ascii("totl."), tag: TAG_TOTL },
 ];
 
 export function startsWith(name: Uint8Array, prefix: Uint8Array, at = 0): boolean {
@@ -70,7 +70,7 @@ export function parseTags(name: Uint8Array): number {
   let mask = 0;
   next:
   for (let at = SCOUTFS.length;; at += TAG_BYTES) {
-    for (const [text, tag] of TAGS) {
+    for (const { text, tag } of TAGS) {
       if (!startsWith(name, text, at)) continue;
       if ((mask & tag) !== 0) return -1;
       mask |= tag;

@@ -97,7 +97,7 @@ export class Database {
   }
 
   one<Row>(sql: string, ...values: Value[]): Row | undefined {
-    return this.all<Row>(sql, ...values)[0];
+    return this.all<Row>(sql, ...values).at(0);
   }
 
   /**

@@ -12,7 +12,7 @@ export class Tables extends Database implements Disposable {
   constructor(spool: Spool) {
     super(spool.database(), "the spool cannot hold the catalog", false);
     // Never committed: pages are written only when the cache is full.
-    this.define("PRAGMA cache_size = -32768; BEGIN");
+    this.define("PRAGMA page_size = 16384; PRAGMA cache_size = -32768; BEGIN");
   }
 
   [Symbol.dispose](): void {

@@ -11,7 +11,7 @@ import {
   RETAINED,
   WITH_DATA,
 } from "../../format/ioctl_batch.ts";
-import { bytesOfText, printable } from "../../format/text.ts";
+import { byteLengthOf, printable } from "../../format/text.ts";
 import { errnoError, FsError } from "../io/errors.ts";
 import { call, inBatches, isReadOnly, writer } from "./batch_calls.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
@@ -136,6 +136,6 @@ function putInode(input: BatchWriter, inode: WholeInode): void {
   input.text(inode.target ?? "").u32(xattrs.length);
   for (const [name, value, rest] of xattrs) {
     input.text(name).text(value + (rest ?? ""));
-    input.u32(rest === undefined ? NO_DATA_SEQ : bytesOfText(value).length);
+    input.u32(rest === undefined ? NO_DATA_SEQ : byteLengthOf(value));
   }
 }

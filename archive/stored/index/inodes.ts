@@ -7,7 +7,7 @@
  */
 
 import { Buffer } from "node:buffer";
-import { bytesOfText } from "../../../format/text.ts";
+import { byteLengthOf } from "../../../format/text.ts";
 import { escaped, unescaped } from "../../base/tables.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import type { InodeRecord } from "../catalog/record.ts";
@@ -300,7 +300,7 @@ export class InodeTables {
     for (let after: string | null = ""; after !== null;) {
       const { named, next } = this.#pageOfNames(condition, era, dir, after, PAGE_ROWS);
       after = next;
-      for (const { name, until } of named) if (until === STILL) bytes += bytesOfText(name).length;
+      for (const { name, until } of named) if (until === STILL) bytes += byteLengthOf(name);
       yield named;
     }
     if (this.db.isKept && bytes !== this.sizeByNames(era, dir)) {
@@ -463,13 +463,13 @@ export class InodeChanges {
       for (const row of names.select(where, era, parent, escaped(name), before!.ino)) {
         if (row.since === nr) names.removeRow(row);
         else names.put({ ...row, until: nr });
-        this.#grow(parent, -bytesOfText(name).length);
+        this.#grow(parent, -byteLengthOf(name));
       }
     }
     for (const [parent, name] of changedLinks(after)) {
       const { ino } = after!, kind = kindOf(after!);
       names.put({ era, parent, name: escaped(name), ino, since: nr, until: 0, kind });
-      this.#grow(parent, bytesOfText(name).length);
+      this.#grow(parent, byteLengthOf(name));
     }
   }
 }

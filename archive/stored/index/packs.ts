@@ -17,7 +17,7 @@ import type { StampPiece } from "../state/stamp.ts";
 import type { Database } from "../../base/database.ts";
 import { Table } from "./table.ts";
 import type { Place, Recorded } from "./inodes.ts";
-import { piecesIn } from "./record_codec.ts";
+import { onlyPieceOf, piecesIn } from "./record_codec.ts";
 
 type Span = readonly [first: number, last: number];
 
@@ -257,13 +257,17 @@ export class PackChanges {
 
   /** An inode's record was replaced. Null: it had none, or it was deleted. */
   replace(replaced: Recorded | null, after: InodeRecord | null): void {
+    const only = replaced === null ? onlyPieceOf(after!) : null;
+    // Most records are the first of a small file, and have nothing to be compared with.
+    if (only !== null) {
+      this.#pack(only.pack).bytes += spaceOf(only);
+      if (!this.#isRestored(null, after!)) this.#addEnd(only);
+      return;
+    }
     const before = replaced?.record ?? null, had = piecesOf(before), has = piecesOf(after);
     for (const piece of membersOnlyIn(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
     const own = after === null || this.#isRestored(before, after) ? [] : ofVersion(has, after);
-    for (const { piece } of without(own, ofVersion(had, before))) {
-      if (!this.#ends.has(piece.pack)) this.#ends.set(piece.pack, new Map());
-      this.#ends.get(piece.pack)!.set(piece.at, piece.at + piece.length);
-    }
+    for (const { piece } of without(own, ofVersion(had, before))) this.#addEnd(piece);
     // A record that ends in its own point holds at none, so only the manifest tells of its version.
     const brief = replaced?.since === this.place.nr ? ofVersion(had, before) : [];
     for (const { piece } of without(brief, ofVersion(has, after))) {
@@ -280,6 +284,12 @@ export class PackChanges {
     const pack = this.#pack(record.id);
     pack.isGone ||= pack.recordedAs?.eraNr === this.place.eraNr &&
       pack.recordedAs.ino === record.ino;
+  }
+
+  #addEnd({ pack, at, length }: Piece): void {
+    let ends = this.#ends.get(pack);
+    if (ends === undefined) this.#ends.set(pack, ends = new Map());
+    ends.set(at, at + length);
   }
 
   /**

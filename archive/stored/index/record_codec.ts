@@ -57,10 +57,7 @@ class Cursor {
 
   /** `text` has lowercase digits only. */
   putHex(text: string): void {
-    const digit = (code: number) => (code & 15) + 9 * (code >> 6), { bytes } = this;
-    for (let i = 0; i < text.length; i += 2) {
-      bytes[this.at++] = digit(text.charCodeAt(i)) << 4 | digit(text.charCodeAt(i + 1));
-    }
+    this.at += this.bytes.subarray(this.at).setFromHex(text).written;
   }
 
   hex(bytes: number): string {
@@ -72,19 +69,12 @@ let pool = new Cursor(new Uint8Array(POOL_BYTES));
 const encoder = new TextEncoder(), decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const EPOCH: StoredTime = [0, 0];
 
-/** Files follow each other by pack, and making a tag takes a big integer. */
-let lastTag = { pack: "", name: "" };
-function tagOf(pack: string): string {
-  if (lastTag.pack !== pack) lastTag = { pack, name: packTag(pack) };
-  return lastTag.name;
-}
-
 /** The usual stamp and its tag, and the other attributes. */
 function splitStamp({ xattrs, version, size }: InodeRecord) {
   const pieceName = PREFIX + version, piece = xattrs.find((pair) => pair[0] === pieceName);
   const stamp = piece === undefined ? null : WHOLE_FILE.exec(piece[1]);
   const tag = stamp?.[2] === `${size}`
-    ? xattrs.find((pair) => pair[0] === tagOf(stamp[3]) && pair[1] === stamp[2])
+    ? xattrs.find((pair) => pair[0] === packTag(stamp[3]) && pair[1] === stamp[2])
     : undefined;
   if (tag === undefined) return { stamp: null, others: xattrs };
   return { stamp, others: xattrs.filter((pair) => pair !== piece && pair !== tag) };
@@ -97,19 +87,16 @@ function splitOf(record: InodeRecord): ReturnType<typeof splitStamp> {
   return lastSplit.split;
 }
 
+const pieceOf = (stamp: RegExpExecArray, size: number): Piece => (
+  { pack: stamp[3], offset: 0, bytes: size, at: +stamp[4], length: size, sha256: stamp[5] }
+);
+
 /** As `stampedPieces`, and several times as fast for a file that has nothing but the usual stamp. */
 export function piecesIn(record: InodeRecord): StampPiece[] {
   const { stamp, others } = splitOf(record), { size } = record;
   if (others.length > 0) return stampedPieces(new Map(record.xattrs));
   if (stamp === null) return [];
-  const piece = {
-    offset: 0,
-    bytes: size,
-    pack: stamp[3],
-    at: +stamp[4],
-    length: size,
-    sha256: stamp[5],
-  };
+  const piece = pieceOf(stamp, size);
   return [{ dataVersion: BigInt(record.version), dataSeq: +stamp[1], size, piece }];
 }
 
@@ -117,7 +104,7 @@ export function piecesIn(record: InodeRecord): StampPiece[] {
 export function onlyPieceOf(record: InodeRecord): Piece | null {
   const { stamp, others } = splitOf(record);
   return stamp !== null && others.length === 0 && record.size > 0
-    ? piecesIn(record)[0].piece
+    ? pieceOf(stamp, record.size)
     : null;
 }
 
@@ -175,12 +162,13 @@ export function decodeRecord(ino: number, bytes: Uint8Array): InodeRecord {
     const dataSeq = from.number(), at = from.number();
     const pack = from.hex(ID_BYTES), sha256 = from.hex(SHA256_BYTES);
     xattrs.push(
-      [tagOf(pack), `${size}`],
+      [packTag(pack), `${size}`],
       [PREFIX + version, `1 ${dataSeq} ${size} ${size} ${pack} ${at} ${size} ${sha256}`],
     );
   }
-  const fields = { ino, mode, uid, gid, size, version, atime, mtime, ctime, crtime };
-  if (flags & HAS_ONLY_A_NAME) return { ...fields, links: [[from.number(), text()]], xattrs };
+  const links: [number, string][] = flags & HAS_ONLY_A_NAME ? [[from.number(), text()]] : [];
+  const record = { ino, mode, uid, gid, size, version, atime, mtime, ctime, crtime, links, xattrs };
+  if (flags & HAS_ONLY_A_NAME) return record;
   const rest: Rest = JSON.parse(text());
-  return { ...fields, ...rest, xattrs: [...xattrs, ...rest.xattrs] };
+  return { ...record, ...rest, xattrs: [...xattrs, ...rest.xattrs] };
 }

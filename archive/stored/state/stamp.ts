@@ -61,8 +61,14 @@ export const isArchiveXattr = (name: string): boolean =>
 export const isStampXattr = (name: string): boolean =>
   PIECE_NAME.test(name) || name.startsWith(PACK_TAG);
 
+/** Files follow each other by pack, and making a tag takes a big integer. */
+let lastTag = { pack: "", name: "" };
+
 /** Finds the files of a pack, and sums up what is alive in it. */
-export const packTag = (pack: string): string => `${PACK_TAG}${BigInt(`0x${pack}`)}.0`;
+export function packTag(pack: string): string {
+  if (lastTag.pack !== pack) lastTag = { pack, name: `${PACK_TAG}${BigInt(`0x${pack}`)}.0` };
+  return lastTag.name;
+}
 
 /**
  * The ids of the packs that the tag of some file names, with or without a record: all, or those that

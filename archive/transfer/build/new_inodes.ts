@@ -22,6 +22,7 @@ const PASSAGE = 0o011;
 
 /** Pins come back only on a new volume, or an old copy of a pinned tree would be staged at once. */
 export function keptXattrs({ xattrs }: InodeRecord, isNewVolume: boolean): [string, string][] {
+  if (xattrs.length === 0) return [];
   const isKept = (name: string) => !isArchiveXattr(name) || isNewVolume && PINS.isEntry(name);
   return [...new Map(xattrs.filter(([name]) => isKept(name)))];
 }

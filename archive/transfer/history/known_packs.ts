@@ -191,7 +191,8 @@ export class KnownPacks {
   }
 
   wasVerified(id: string): boolean {
-    return this.get(id).copies.values().some((copy) => copy.state === "verified");
+    for (const { state } of this.get(id).copies.values()) if (state === "verified") return true;
+    return false;
   }
 
   /** All copies on record were found damaged. */

@@ -155,7 +155,8 @@ export class Plan {
       item && bytesOf(item),
       item && encodeItem(item),
     ];
-    const sql = `INSERT OR REPLACE INTO plan
+    if (had !== undefined) this.tables.run("DELETE FROM plan WHERE id = ?", had.id);
+    const sql = `INSERT INTO plan
       (id, path, up, era, isDir, provisional, inode, bytes, item)
       VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`;
     this.tables.run(sql, had?.id ?? null, escaped(path), up, ...fields);

@@ -25,6 +25,9 @@ const NONCE = new Uint8Array(12);
 /** The public `SHA256_CTX`, in words: the state, then the low and high half of the count of bits. */
 const STATE_WORDS = 8, CONTEXT_WORDS = 28;
 
+/** Passing a new small buffer to C takes as long as hashing a kilobyte. */
+const SUM = Buffer.alloc(32);
+
 class OpenSslSha256 implements ResumableSha256 {
   readonly #context = new Uint32Array(CONTEXT_WORDS);
 
@@ -44,9 +47,8 @@ class OpenSslSha256 implements ResumableSha256 {
   }
 
   finish(): string {
-    const sum = Buffer.alloc(32);
-    must(this.ssl.SHA256_Final!(sum, this.#context));
-    return sum.toString("hex");
+    must(this.ssl.SHA256_Final!(SUM, this.#context));
+    return SUM.toString("hex");
   }
 }
 
