@@ -1,7 +1,7 @@
 /** What an entry of a zip file's central directory means: its name, its fields and its checked data. */
 
 import { Buffer } from "node:buffer";
-import { crc32, inflateRawSync } from "node:zlib";
+import { crc32, inflateRawSync, type Zlib } from "node:zlib";
 import type { FileEntry, Reader } from "@zip.js/zip.js";
 import { EINVAL } from "../../../format/errno.ts";
 import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG } from "../../../format/linux.ts";
@@ -116,12 +116,21 @@ async function* alone(entry: FileEntry) {
 }
 
 /** For a small member, which takes less time to unpack than the library's streams take to set up. */
-async function* inOneCall(entry: FileEntry, file: ZipBytes) {
+async function* inOneCall(
+  entry: FileEntry,
+  file: ZipBytes,
+): AsyncGenerator<Uint8Array, void, void> {
   const packed = await file.readUint8Array(entry.localDirectory!.dataOffset!, entry.compressedSize);
+  if (entry.compressionMethod === STORED) return yield packed;
   const room = Math.max(64, entry.uncompressedSize + 1);
-  yield entry.compressionMethod === STORED
-    ? packed
-    : inflateRawSync(packed, { chunkSize: room, maxOutputLength: room });
+  const options = { chunkSize: room, maxOutputLength: room, info: true };
+  // The runtime's types lack the result that `info` asks for.
+  const { buffer, engine } = inflateRawSync(packed, options) as unknown as {
+    buffer: Uint8Array;
+    engine: Zlib;
+  };
+  if (engine.bytesWritten < packed.length) throw new UnpackError("other data follows its end");
+  yield buffer;
 }
 
 function unpacked(entry: FileEntry, file: ZipBytes): AsyncIterable<Uint8Array> {

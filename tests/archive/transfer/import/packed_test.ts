@@ -173,6 +173,16 @@ Deno.test("a zip member whose compression has no end is damaged, whatever its CR
   assert.match(`${await rig.import("x.zip")}`, /^in\/f: it is damaged in the zip file/);
 });
 
+Deno.test("a zip member with bytes behind the end of its compression is damaged", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(zipOf(`class Longer:
+    def compress(self, data): return zlib.compress(data)[2:-4]
+    def flush(self): return b"more"
+Z._get_compressor = lambda *_: Longer()
+z.writestr("f", "text", Z.ZIP_DEFLATED)`));
+  assert.match(`${await rig.import("x.zip")}`, /^in\/f: it is damaged .* other data follows/);
+});
+
 Deno.test("of many compressed files one is open at a time", async () => {
   using rig = await ImportRig.begin();
   const names = Array.from({ length: 20 }, (_, i) => `${i}.tzst`).join(" ");
