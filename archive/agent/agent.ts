@@ -6,7 +6,7 @@
  */
 
 import { NOTHING_DONE } from "../base/job_result.ts";
-import { inStep, SHARE } from "../base/pauses.ts";
+import { SHARE } from "../base/pauses.ts";
 import { type Agent, agentOf } from "../transfer/agent.ts";
 import { type Identity, LOOK_MS, Member } from "../transfer/nodes/member.ts";
 import { Mover } from "../transfer/copy/mover.ts";
@@ -23,7 +23,7 @@ import type { ArchiveVerdict } from "../service/status/verdict.ts";
 import { FailureLog } from "../transfer/nodes/failure_log.ts";
 import { Reporter } from "./reporter.ts";
 import { keep, keepOnce } from "./keeper.ts";
-import { Scheduler } from "./scheduler.ts";
+import { nextTick, Scheduler } from "./scheduler.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -136,12 +136,11 @@ async function keepWhenDue(agent: Agent, member: Member, stager: Stager, options
     );
     return { end, done };
   };
-  const { clock, progress } = agent;
   try {
-    for (;; await clock.sleep(progress.isAsleep ? inStep(clock.now(), LOOK_MS) : LOOK_MS)) {
+    for (let ms = LOOK_MS;; ms = await nextTick(agent, LOOK_MS)) {
       const reason: unknown = office?.end.signal.reason;
       if (reason !== undefined && !(reason instanceof DeposedError)) throw reason;
-      await attempt(agent, "joining the other agents", () => member.look(office === null));
+      await attempt(agent, "joining the other agents", () => member.look(office === null, ms));
       if (member.term !== null) office ??= begin(member.term);
       else office?.end.abort(new DeposedError());
     }

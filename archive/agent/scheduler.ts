@@ -15,13 +15,27 @@ import { inStep } from "../base/pauses.ts";
 import { type Agent, renewedAgent } from "../transfer/agent.ts";
 import { type Job, pauseAfter, type Run, runStep } from "./job.ts";
 
-const TICK_MS = 250, ASLEEP_TICK_MS = 500;
+const TICK_MS = 250, ASLEEP_TICK_MS = 1000;
 /** A jump of the clock during a run must not make its pause endless. */
 const MOST_TOOK_MS = 300_000;
 /** A site whose writers always wait must be verified too. */
 const MOST_YIELDING_MS = 3_600_000;
 /** Jobs can wake each other for as long as users are at work, and a single pass must end. */
 const MOST_TURNS = 4;
+
+/** Sleeps for `ms`, or for longer until an idle mount has news. Returns the time to count for that. */
+export async function nextTick(
+  { clock, progress }: Agent,
+  ms: number,
+  mayDoze = true,
+): Promise<number> {
+  if (progress.sleep === null || progress.hasRequests || !mayDoze) {
+    return await clock.sleep(ms).then(() => ms);
+  }
+  const began = clock.now(), mostMs = inStep(began, ASLEEP_TICK_MS);
+  await Promise.race([clock.sleep(mostMs), progress.sleep]);
+  return Math.round(Math.min(Math.abs(clock.now() - began), mostMs) / TICK_MS) * TICK_MS;
+}
 
 class Runner {
   running: Promise<unknown> | null = null;
@@ -38,6 +52,10 @@ class Runner {
   /** Whether work has come since the last run began. */
   get isWoken(): boolean {
     return this.#last === null || this.job.wakeCount?.(this.#last.agent) !== this.#last.wakeCount;
+  }
+
+  get hasMore(): boolean {
+    return this.#last?.result.progress === "more";
   }
 
   get #leftMs(): number {
@@ -105,9 +123,7 @@ export class Scheduler {
     try {
       for (let ms = TICK_MS;;) {
         for (const runner of this.#runners) runner.tick(ms, agent, onFatal);
-        const { clock, progress: { isAsleep } } = agent;
-        ms = isAsleep ? ASLEEP_TICK_MS : TICK_MS;
-        await clock.sleep(isAsleep ? inStep(clock.now(), ms) : ms);
+        ms = await nextTick(agent, TICK_MS, this.#runners.every(({ hasMore }) => !hasMore));
       }
     } catch (e) {
       onFatal(e);

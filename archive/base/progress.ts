@@ -34,8 +34,10 @@ export class Progress {
   stepsTowardRoom = 0;
   /** Grows when the mount tells of a change or has waiters. Null where it does not tell. */
   changes: number | null = null;
-  /** The mount has had nothing to tell for a moment. */
-  isAsleep = false;
+  /** While the mount has nothing to tell: settles when the wait for its news ends. */
+  sleep: Promise<unknown> | null = null;
+  /** Stage requests are under way here. Their pauses are counted in steps, which must keep their pace. */
+  hasRequests = false;
 
   /** Whether the mount is known to have been idle since `changes` had this value. */
   isIdleSince(changes: number | null): boolean {

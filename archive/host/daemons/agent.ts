@@ -25,7 +25,7 @@ import { Reloader, requireOneTapeHost } from "./reload.ts";
 import { RequestSocket } from "../sockets/request_server.ts";
 import { systemWallClock } from "../wall_clock.ts";
 
-const MOUNT_POLL_MS = 500;
+const MOUNT_POLL_MS = 500, UNMOUNT_POLL_MS = 1000;
 
 export const failureLogOf = (monitor: Monitor): FailureLog =>
   new FailureLog(monitor, Date.now, { host: Deno.hostname(), pid: Deno.pid });
@@ -37,7 +37,7 @@ function whenUnmounted(path: string, device: string | undefined, act: () => void
     const before = table;
     table = Deno.readTextFileSync("/proc/self/mountinfo");
     if (table !== before && mountAt(path)?.device !== device) return act();
-    timer = setTimeout(check, inStep(Date.now(), MOUNT_POLL_MS));
+    timer = setTimeout(check, inStep(Date.now(), UNMOUNT_POLL_MS));
   };
   check();
   return { [Symbol.dispose]: () => clearTimeout(timer) };

@@ -124,6 +124,7 @@ export class RequestService implements AsyncDisposable {
 
   /** `isServing`: this agent is the one to do that now. */
   async step(isServing: boolean): Promise<JobResult> {
+    this.first.progress.hasRequests &&= isServing;
     if (!isServing) return await this[Symbol.asyncDispose]().then(() => NOTHING_DONE);
     const { home, progress } = this.first, { changes } = progress;
     const isKnown = this.#seen !== undefined && progress.isIdleSince(this.#changes);
@@ -140,6 +141,7 @@ export class RequestService implements AsyncDisposable {
     }
     this.#requeueing.isDue ||= step % LOOK_STEPS === 0;
     for (const scan of this.#scans) scan.step(this.first);
+    progress.hasRequests = this.#tasks.size + this.#waiting.size > 0;
     return this.#result();
   }
 

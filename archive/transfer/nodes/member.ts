@@ -26,10 +26,10 @@ import {
   writeEntry,
 } from "./roster.ts";
 
-/** Between two calls of `look`. */
+/** Between two calls of `look`, unless the agent sleeps. */
 export const LOOK_MS = 500;
 /** Between two real looks while the mount is idle. It tells of a new agent, but not of one that dies. */
-const IDLE_MS = { alone: 30_000, amongPeers: 2500 };
+const IDLE_MS = { alone: 30_000, amongPeers: 2000 };
 const BEATS_PER_TAKEOVER = 4;
 /** An entry tells of a wait that has lasted so long. Shorter ones would have it written all the time. */
 export const TOLD_WAIT_MS = 3000;
@@ -87,9 +87,9 @@ export class Member implements AsyncDisposable {
       !this.peers.values().some((peer) => peer.term > 0 && peer.knowsRequests);
   }
 
-  /** `isReady`: nothing of an earlier term is still at work. */
-  async look(isReady: boolean): Promise<void> {
-    this.#sinceLookMs += LOOK_MS;
+  /** `isReady`: nothing of an earlier term is still at work. `ms`: since the last call. */
+  async look(isReady: boolean, ms = LOOK_MS): Promise<void> {
+    this.#sinceLookMs += ms;
     if (this.#maySkipLook) return;
     this.#settled = null;
     try {
@@ -187,7 +187,9 @@ export class Member implements AsyncDisposable {
 
   #watchKeeper(hasKeeper: boolean): void {
     const { monitor, policy: { keepers, takeoverMs } } = this.archive;
-    this.#keeperlessMs = hasKeeper || this.identity.stageOnly ? 0 : this.#keeperlessMs + LOOK_MS;
+    this.#keeperlessMs = hasKeeper || this.identity.stageOnly
+      ? 0
+      : this.#keeperlessMs + this.#sinceLookMs;
     if (this.#keeperlessMs < takeoverMs) return monitor.clear("keeper");
     const advice = keepers === null || this.#mayKeep
       ? "restart this agent"

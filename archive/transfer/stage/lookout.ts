@@ -33,9 +33,12 @@ export class Lookout implements Disposable {
     const { volume, signal, progress } = this.env, ofChanges = !isBusy && !this.#hasChanged;
     signal.throwIfAborted();
     const ms = isBusy ? POLL.newWaiters.leastMs : ofChanges ? LONGEST_MS : CHANGES_MS;
-    progress.isAsleep = ofChanges && progress.changes !== null;
-    const counts = await volume.awaitNews(this.#seen, { ms, ofChanges })
-      .finally(() => progress.isAsleep = false);
+    using cleanup = new DisposableStack();
+    if (ofChanges && progress.changes !== null) {
+      progress.sleep = new Promise<void>((resolve) => cleanup.defer(resolve));
+      cleanup.defer(() => progress.sleep = null);
+    }
+    const counts = await volume.awaitNews(this.#seen, { ms, ofChanges });
     signal.throwIfAborted();
     if (counts === null) return await this.#poll(isBusy);
     this.#hasChanged = counts.changes !== this.#seen.changes;
