@@ -82,6 +82,11 @@ export class Database {
     return Number(this.#call(() => this.#prepared(sql).statement.run(...values)).lastInsertRowid);
   }
 
+  /** As `run`, and returns the number of rows that it has changed. */
+  changedBy(sql: string, ...values: Value[]): number {
+    return Number(this.#call(() => this.#prepared(sql).statement.run(...values)).changes);
+  }
+
   /** Each row as the list of its values. */
   lists(sql: string, ...values: Value[]): Value[][] {
     return this.#call(() => this.#prepared(sql).statement.all(...values)) as unknown as Value[][];

@@ -135,32 +135,33 @@ export class Plan {
 
   /** False if a directory and something else want this path or one above it. */
   add(path: string, era: number, item: Item | null, isProvisional: boolean): boolean {
-    const isDir = item === null || isDirectory(item.record), had = this.#find(path);
-    if (had !== undefined && had.isDir !== +isDir) return false;
-    if (had !== undefined && (!had.provisional || item === null)) return true;
-    if (had?.item && item !== null) {
+    const up = path === "" ? 0 : this.#directory(parentOf(path));
+    if (up === null) return false;
+    const isDir = item === null || isDirectory(item.record);
+    const insert = (id: number | null, item: Item | null): boolean => {
+      const sql = `INSERT OR IGNORE INTO plan
+        (id, path, up, era, isDir, provisional, inode, bytes, item)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`;
+      const ofItem = item
+        ? [inodeKeyOf(era, item), bytesOf(item), encodeItem(item)]
+        : [null, null, null];
+      const row = [id, escaped(path), up, era, +isDir, +isProvisional, ...ofItem];
+      if (this.tables.changedBy(sql, ...row) === 0) return false;
+      for (const { pack } of item?.pieces ?? []) this.packs.add(pack);
+      return true;
+    };
+    // Nearly every path is new, so it is not looked up first.
+    if (insert(null, item)) return true;
+    const had = this.#find(path)!;
+    if (had.isDir !== +isDir) return false;
+    if (!had.provisional || item === null) return true;
+    if (had.item) {
       // A file without a copy gives way to the one that had its name before, and is still reported.
       const { record, pieces } = decodeItem(had.item);
       if (pieces === null && !supersedes(item, record)) item = { ...item, wanted: record };
     }
-    const up = path === "" ? 0 : this.#directory(parentOf(path));
-    if (up === null) return false;
-    for (const { pack } of item?.pieces ?? []) this.packs.add(pack);
-    const inode = item && inodeKeyOf(era, item);
-    const fields = [
-      era,
-      +isDir,
-      +isProvisional,
-      inode,
-      item && bytesOf(item),
-      item && encodeItem(item),
-    ];
-    if (had !== undefined) this.tables.run("DELETE FROM plan WHERE id = ?", had.id);
-    const sql = `INSERT INTO plan
-      (id, path, up, era, isDir, provisional, inode, bytes, item)
-      VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`;
-    this.tables.run(sql, had?.id ?? null, escaped(path), up, ...fields);
-    return true;
+    this.tables.run("DELETE FROM plan WHERE id = ?", had.id);
+    return insert(had.id, item);
   }
 
   /**
