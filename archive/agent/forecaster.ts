@@ -193,8 +193,9 @@ export class Forecaster {
   /** Where writers are held back and no room comes for them, looks whether they could get any. */
   async search(agent: Agent): Promise<void> {
     const { volume, clock, policy } = agent, blockade = this.#blockade;
-    const { hasWriters, freedBytes } = this.pressure;
-    if (!hasWriters || this.#isRefusalDue || (this.#hasFreed && !blockade.isOn)) return;
+    const { hasWriters, freedBytes, isUrgent } = this.pressure,
+      hasRoomCome = this.#hasFreed || !isUrgent;
+    if (!hasWriters || this.#isRefusalDue || (hasRoomCome && !blockade.isOn)) return;
     const written = await filesBeingWritten(agent);
     if (!await awaitCommits(agent)) return;
     const seq = await volume.committedSeq();

@@ -15,6 +15,8 @@ const LEAST_GROWTH = 0.01;
 const STUCK_MS = 90_000;
 /** Longer than a writing node takes between two commits. */
 const CALM_MS = 15_000;
+/** Longer than a mount's report outlasts the scarcity that a release has ended. */
+const KEPT_UP_MS = 5000;
 
 export class Pressure {
   /** Some mount holds its writers back. */
@@ -25,6 +27,8 @@ export class Pressure {
    */
   freedBytes = 0;
   roomAfterRelease = 0;
+  /** When a release last got down to the lower watermark. Null if the last one did not, or was long ago. */
+  keptUpAt: number | null = null;
   /** When the device last filled, or writers were held back. */
   busyAt = 0;
   /** The shares of the device that were written since this began, in all. */
@@ -62,11 +66,12 @@ export class Pressure {
   }
 
   get isHigh(): boolean {
-    return this.isUrgent || this.#isFilling;
+    return this.isShort || this.hasWriters || this.#isFilling;
   }
 
+  /** Writers are slowed for a moment before each release. While releases keep up, haste gains them nothing. */
   get isUrgent(): boolean {
-    return this.isShort || this.hasWriters;
+    return this.isShort || (this.hasWriters && this.keptUpAt === null);
   }
 
   /**
@@ -83,10 +88,12 @@ export class Pressure {
     this.#last = { at, taken };
     this.written += Math.max(0, taken - last.taken) / total;
     if (taken > last.taken || this.hasWriters) this.busyAt = at;
+    if (Math.abs(at - (this.keptUpAt ?? at)) > KEPT_UP_MS) this.keptUpAt = null;
     const excess = used + this.#growth - release.above * total;
     const mayOverflow = excess > 0 && this.#growth > LEAST_GROWTH * total && release.above < 1;
-    if (!mayOverflow || this.isUrgent || excess > used) this.#isFilling = mayOverflow;
-    else if (Math.abs(at - this.#counted.at) >= this.#counted.restMs) {
+    if (!mayOverflow || this.isShort || this.hasWriters || excess > used) {
+      this.#isFilling = mayOverflow;
+    } else if (Math.abs(at - this.#counted.at) >= this.#counted.restMs) {
       this.#isFilling = await releasableBytes(agent, excess) < excess;
       // Counting reads the queue, and commits.
       this.#counted = { at, restMs: restAfter(Math.abs(clock.now() - at), SHARE.estimate) };

@@ -438,7 +438,12 @@ async function hasStagedTooMuch(agent: Agent, free: number): Promise<boolean> {
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
 export async function releasePass(
   agent: Agent,
-  pressure = { hasWriters: false, freedBytes: 0, roomAfterRelease: 0 },
+  pressure = {
+    hasWriters: false,
+    freedBytes: 0,
+    roomAfterRelease: 0,
+    keptUpAt: null as number | null,
+  },
 ): Promise<boolean> {
   const { above, downTo } = agent.policy.release, { total, free } = await agent.volume.dataSpace();
   let used = total - free;
@@ -447,6 +452,7 @@ export async function releasePass(
   const isOver = () => isOutdated(agent);
   const freed = await releaseOldest(agent, used - downTo * total, agent.clock.now(), isOver);
   used -= freed;
+  pressure.keptUpAt = used <= downTo * total ? agent.clock.now() : null;
   const room = total - used - stagingReserve(above, total);
   if (freed > 0 && room > 0) {
     pressure.freedBytes += freed;

@@ -6,6 +6,7 @@ import { WRITERS_PREFIX } from "../../../format/archive_space.ts";
 import { Forecaster } from "../../../archive/agent/forecaster.ts";
 import type { Member } from "../../../archive/transfer/nodes/member.ts";
 import { Pressure } from "../../../archive/transfer/space/pressure.ts";
+import { releasePass } from "../../../archive/transfer/space/release.ts";
 import { readSpaceState } from "../../../archive/stored/state/space.ts";
 import { Rig } from "./rig.ts";
 
@@ -31,3 +32,24 @@ for (const isFinished of [true, false]) {
     assert.equal((await readSpaceState(agent)).forecast!.refusals, isFinished ? 0 : 1);
   });
 }
+
+Deno.test("slowed writers make copying urgent unless a release has just kept up", async () => {
+  const rig = await Rig.make(["a"], { release: { above: 0.9, downTo: 0.8 } }), { disk } = rig;
+  const agent = agentOf(await rig.archive()), pressure = new Pressure();
+  disk.capacity = 20 * 4096;
+  pressure.hasWriters = true;
+  const fillAndRelease = async () => {
+    while (disk.usedBytes < disk.capacity) rig.file(`${rig.now}`, 4096);
+    pressure.noteRelease(agent, await releasePass(agent, pressure));
+    return pressure.isUrgent;
+  };
+  for (let i = 0; i < 11; i++) rig.file(`copied${i}`, 4096);
+  await rig.copy();
+  assert.deepEqual([await fillAndRelease(), pressure.isHigh], [false, true]);
+  rig.now += 6000;
+  await pressure.look(agent);
+  assert.ok(pressure.isUrgent);
+  // The last three copied files do not reach the lower watermark.
+  assert.deepEqual([await fillAndRelease(), await fillAndRelease()], [false, true]);
+  assert.ok(!pressure.isShort);
+});
