@@ -78,14 +78,31 @@ export async function batchCalls(
     readWhole: (files) =>
       inBatches(files, bytesToRead, (some) => read(root, some), singles.readWhole),
     async change(changes) {
-      const isUnknown = changes.some((one) =>
-        (one.freeBehindEnd && !canMeasure) || (one.range && !seesWriters)
-      );
+      const isUnknown = !canMeasure && changes.some((one) => one.freeBehindEnd);
       if (isUnknown || await isReadOnly(root)) return singles.change(changes);
       const together = (some: InodeChange[]) => change(root, some, seesWriters);
-      return inBatches(changes, bytesOfChange, together, singles.change);
+      const batched: Change = (all) => inBatches(all, bytesOfChange, together, singles.change);
+      return seesWriters ? batched(changes) : withRangesApart(changes, singles.change, batched);
     },
   };
+}
+
+type Change = InodeCalls["change"];
+
+/** A mount of 0.3 releases a range only by a single call, and frees blocks behind an end only in a batch. */
+async function withRangesApart(changes: readonly InodeChange[], single: Change, batched: Change) {
+  const ranged = changes.flatMap(({ ino, release, range }) =>
+    range && release !== undefined ? { ino, release, range } : []
+  );
+  const released = (await single(ranged)).values(), rest: InodeChange[] = [];
+  const failures = changes.map(({ range, ...whole }) => {
+    const { release, ...later } = whole, isRanged = range && release !== undefined;
+    const failure = isRanged ? released.next().value! : null;
+    if (failure === null) rest.push(isRanged ? later : whole);
+    return failure;
+  });
+  const results = (await batched(rest)).values();
+  return failures.map((failure) => failure ?? results.next().value ?? null);
 }
 
 /** The filesystem does not learn that a bind mount is read-only. */

@@ -6,10 +6,13 @@ import { isDeepStrictEqual } from "node:util";
 import { CutReader, wholeCut } from "../../archive/transfer/read/cuts.ts";
 import * as A from "../../format/acl.ts";
 import * as E from "../../format/errno.ts";
+import { IOC_READ_WRITER_MAPS } from "../../format/ioctl.ts";
 import * as L from "../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { batchCalls } from "../../fs/live/batch_calls.ts";
 import { collect } from "../../fs/live/finding.ts";
+import { openMount } from "../../fs/live/mount.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { type InodeInfo, isMountLost, type WholeInode } from "../../fs/live/volume.ts";
 import { pause } from "../../fs/sys/pause.ts";
@@ -331,6 +334,31 @@ print(flush=True); sys.stdin.read()`;
       data.fill(0, 0, 4096).slice(0, 13_000),
     );
     assert.equal(await file.version(), 7n);
+  },
+
+  async "a mount of 0.3 releases a range and frees the blocks behind the end"(m, v) {
+    await using root = await openMount(v.mnt);
+    const ioctl = root.ioctl.bind(root);
+    root.ioctl = (command, ...rest) =>
+      command === IOC_READ_WRITER_MAPS
+        ? Promise.reject(new FsError(E.ENOTTY, "0.3 lacks it"))
+        : ioctl(command, ...rest);
+    await using singles = await openMountedVolume(v.mnt, { referenceCalls: true });
+    const older = (await batchCalls(root, singles))!;
+    const files = [await written(m, "head", random(8192)), await written(m, "stale", random(8192))];
+    await v.sh("fallocate -n -l 12288 head; echo more >>stale");
+    const failures = await older.change(files.map(({ ino, dataVersion }) => ({
+      ino,
+      release: dataVersion,
+      range: { offset: 4096, length: 4096 },
+      freeBehindEnd: true,
+      set: [[HIDDEN, ""]],
+    })));
+    assert.deepEqual(errnos(failures), [0, E.ESTALE]);
+    const [head, stale] = await older.measure(files.map(({ ino }) => ino));
+    assert(!(head instanceof FsError || stale instanceof FsError));
+    assert.deepEqual(head.allocation, { written: 4096, unwritten: 0, behindEnd: 0 });
+    assert.deepEqual([head.xattrs.has(HIDDEN), stale.xattrs.has(HIDDEN)], [true, false]);
   },
 
   async "allocated blocks are measured, and those behind the end freed"(m, v) {
