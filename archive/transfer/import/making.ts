@@ -200,9 +200,14 @@ export class Making {
     const [moved] = await this.find([aside]);
     const isStill = moved !== null && !(moved instanceof FsError) &&
       stateOf(moved) === stateOf(info);
-    await (isStill ? volume.remove(aside) : volume.rename(aside, link));
-    if (isStill && info.xattrs.has(madeTag(this.nr))) this.account.made--;
-    return isStill;
+    if (!isStill) return await volume.rename(aside, link).then(() => false);
+    const tag = madeTag(this.nr), isCounted = moved.links.length === 1 && moved.xattrs.has(tag);
+    // The total counts an inode until it is deleted, which can be after this run if it is open. That
+    // would look like a removal by a user. Should this change fail, the status only asks for a repeat.
+    if (isCounted) await volume.change([{ ino: moved.ino, remove: [tag] }]);
+    await volume.remove(aside);
+    if (isCounted) this.account.made--;
+    return true;
   }
 
   /** The inode is new, and so are its ctime and crtime: the archive judges its copies by them. */

@@ -6,6 +6,7 @@ import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { importTree } from "../../../../archive/transfer/import/import.ts";
 import { ENOSPC } from "../../../../format/errno.ts";
 import { errnoError } from "../../../../fs/io/errors.ts";
+import type { Link } from "../../../../fs/live/volume.ts";
 import { sampleOr } from "../../../helpers/long.ts";
 import { KILLED, Site } from "../../model/site.ts";
 import { ImportRig } from "./rig.ts";
@@ -52,6 +53,22 @@ Deno.test("300 members take the requests, commits and descriptions of one", asyn
   for (const pack of ["tar czf", "zip -q"]) {
     assert.deepEqual(await costOf(300, pack), await costOf(1, pack));
   }
+});
+
+Deno.test("a replaced file that the mount deletes late is not taken for a user's removal", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("echo 1 >a; tar cf t.tar a; echo 22 >a; tar rf t.tar a; gzip t.tar");
+  const archive = await rig.archive(), { volume } = archive, remove = volume.remove.bind(volume);
+  const lingering: Link[] = [];
+  volume.remove = (link) => Promise.resolve(void lingering.push(link));
+  const options = { volumeDevice: -1, idOf: () => null };
+  await using listing = await listLocal(archive, [`${rig.place.dir}/t.tar.gz`], options);
+  await importTree(archive, { listing, to: "in", lists: [], umask: 0, dryRun: false }, () => {});
+  assert.equal(lingering.length, 1);
+  await remove(lingering[0]);
+  rig.now += 1000;
+  await rig.once();
+  assert.equal((await rig.status()).needs, "can go");
 });
 
 for (const lacksMake of [false, true]) {
