@@ -29,7 +29,7 @@ const ROWS = {
   online: "`tar c` of online files",
   released: "`tar c` of released files",
   restore: "`restore --all` with the pass after it",
-  idle: "an idle agent with its mount",
+  idle: "an idle agent, with what it costs its mount",
   reader: "a lone reader's wait",
   tgz: "import of a `.tar.gz`",
   zip: "import of a `.zip`",
@@ -223,14 +223,26 @@ class Trial {
     if (this.#wants("idle", "reader")) {
       await host.startAgent();
       await this.#settle(this.#wants("idle") ? SETTLING_SECONDS : 15);
-      if (this.#wants("idle")) {
-        const share = await this.#shareDuring(IDLE_SECONDS);
-        this.#printFigure("idle", share, `${(100 * share).toFixed(2)} % of a processor`);
-      }
+      const both = this.#wants("idle") ? await this.#shareDuring(IDLE_SECONDS) : null;
       if (this.#wants("reader")) await this.#readAlone();
       await host.stopAgent();
+      if (both !== null) await this.#printIdle(both);
     }
     if (this.#wants("restore")) this.#check("m/t", "archive stage -r m/t");
+  }
+
+  /** `both`: the share that agent and mount took together. */
+  async #printIdle(both: number): Promise<void> {
+    // The last commit of the readers' files must not count as the mount's own cost.
+    this.host.sh("sync m");
+    await this.#settle(SETTLING_SECONDS);
+    const alone = await this.#shareDuring(IDLE_SECONDS);
+    const [added, own] = [both - alone, alone].map((share) => (100 * share).toFixed(2));
+    this.#printFigure(
+      "idle",
+      both - alone,
+      `${added} % of a processor, beside the mount's own ${own} %`,
+    );
   }
 
   async #shareDuring(seconds: number): Promise<number> {
