@@ -10,7 +10,7 @@
  */
 
 import type { WallClock } from "../../base/env.ts";
-import type { Entry, EntryOrder, TreeOrder } from "./tree_order.ts";
+import { type Entry, ENTRY_ORDERS, type EntryOrder, type TreeOrder } from "./tree_order.ts";
 
 /** `inherited`: the most for a directory that the user has come to in an unknown order. */
 const WINDOW = { least: 16, inherited: 128, most: 4096 };
@@ -108,14 +108,14 @@ export class Neighbours {
     if (!isBeside && window === 0) return null;
     const path = isBeside ? null : await this.#pathToCommonTop(last.parent, file.parent);
     let best: Scan | null = null, shortest = Infinity;
-    for (const tried of new Set<EntryOrder>([order, "asListed", "byName"])) {
+    for (const tried of new Set([order, ...ENTRY_ORDERS])) {
       const rest = path
         ? this.tree.inTree(last.ino, path, tried)
         : this.tree.inDirectory(last, tried);
       const scan = new Scan(user, last, window, tried, rest),
         steps = await scan.distanceTo(file.ino);
       if (steps < shortest) [best, shortest] = [scan, steps];
-      // In a tree, the program is likely to keep its order, and trying the other one costs listings.
+      // In a tree, the program is likely to keep its order, and trying the others costs listings.
       if (best && path) break;
     }
     return best && best.advance(shortest);

@@ -1,6 +1,5 @@
 /**
- * The order in which a program comes to the entries of a directory or of a tree: that of the listings,
- * as `tar` and `find` have it, or that of the names, as a shell's `*` has it.
+ * The orders in which programs come to the entries of a directory or of a tree.
  *
  * Invariant: listings are remembered and cut short, so all of this is good for guesses only.
  */
@@ -21,14 +20,14 @@ export interface Entry {
   readonly parent: number;
 }
 
-/** Inode numbers. Those of directories are negated, so that an entry takes eight bytes. */
-interface Listing {
-  readonly at: number;
-  readonly asListed: readonly number[];
-  readonly byName: readonly number[];
-}
+/** As `tar` and `find` go, as a shell's `*` does, and as `rsync` does: by name, the directories last. */
+export const ENTRY_ORDERS = ["asListed", "byName", "filesFirst"] as const;
+export type EntryOrder = typeof ENTRY_ORDERS[number];
 
-export type EntryOrder = "asListed" | "byName";
+/** Inode numbers. Those of directories are negated, so that an entry takes eight bytes. */
+interface Listing extends Record<EntryOrder, readonly number[]> {
+  readonly at: number;
+}
 
 export class TreeOrder {
   /** The latest last. */
@@ -97,6 +96,7 @@ export class TreeOrder {
     }
     const [asListed, byName] = [entries, entries.toSorted((a, b) => a.name < b.name ? -1 : 1)]
       .map((all) => all.map(({ ino, isDirectory }) => isDirectory ? -ino : ino));
-    return { at: clock.now(), asListed, byName };
+    const filesFirst = [...byName.filter((ino) => ino > 0), ...byName.filter((ino) => ino < 0)];
+    return { at: clock.now(), asListed, byName, filesFirst };
   }
 }

@@ -183,3 +183,20 @@ Deno.test("nothing is fetched ahead from a directory that the user cannot enter"
   });
   assert.deepEqual(online(), paths.toSpliced(3, 1));
 });
+
+Deno.test("a walk that takes files before directories, as rsync does, is followed too", async () => {
+  const walk = (dir: string, depth: number): string[] => [
+    ...["x", "y", "z"].map((name) => `${dir}/${name}`),
+    ...depth === 0 ? [] : ["a", "b", "c", "d"].flatMap((name) => walk(`${dir}/${name}`, depth - 1)),
+  ];
+  const { rig, files } = await releasedTree(walk("t", 4).toReversed());
+  let waits = 0;
+  await rig.whileServing(async ({ done }) => {
+    for (const file of files.toReversed()) {
+      waits += Number(file.isOffline());
+      assert.equal(await readAll(rig, file), 0);
+    }
+    assert.equal(done.staged.files, files.length);
+  });
+  assert.ok(waits < 30, `${waits}`);
+});
