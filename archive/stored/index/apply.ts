@@ -21,7 +21,7 @@ import {
 import type { CatalogIndex, IndexedPoint } from "./catalog_index.ts";
 import type { Edition, FoundPoint } from "./heads.ts";
 import { InodeChanges, type Place } from "./inodes.ts";
-import { PackChanges } from "./packs.ts";
+import { PackChanges, type RecentGaps } from "./packs.ts";
 
 export interface Applying {
   /** Called for a point that no target has whole. If it returns, the rest of the point is used. */
@@ -96,6 +96,7 @@ export async function applyPoints(
 
 class PointApplier {
   readonly #place: Place;
+  readonly #recentGaps: RecentGaps = new Map();
 
   constructor(
     private readonly index: CatalogIndex,
@@ -180,7 +181,7 @@ class PointApplier {
     const lastPointAt = before?.eraNr === this.#place.eraNr ? before.time : undefined;
     index.change(() => {
       const inodes = new InodeChanges(index.inodes, this.#place);
-      const packs = new PackChanges(index.packs, this.#place, lastPointAt);
+      const packs = new PackChanges(index.packs, this.#place, this.#recentGaps, lastPointAt);
       items.forEach((value, nr) => apply({ value, nr }, inodes, packs));
       inodes.save();
       packs.save();

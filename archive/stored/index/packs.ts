@@ -63,6 +63,15 @@ interface DropRow {
 const PAGE_ROWS = 1024;
 /** Of a pack's gaps, the index keeps so many. */
 const MAX_GAPS = 64;
+/** A gap that has a piece has that one's header and the next one's. */
+const LEAST_GAP = 1024;
+const MOST_RECENT_PACKS = 16;
+
+/**
+ * All gaps of the packs that the last segments of a point have named, the latest pack last. The files of a
+ * pack fill several segments, in another order, and leave far more gaps in between than the index keeps.
+ */
+export type RecentGaps = Map<string, readonly Span[]>;
 
 const isPackRecord = (r: PackRecord): boolean =>
   isId(r.id) && isCount(r.size) && isText(r.seal) && isListOf(r.targets, isText) &&
@@ -252,6 +261,7 @@ export class PackChanges {
   constructor(
     private readonly tables: PackTables,
     private readonly place: Place,
+    private readonly recentGaps: RecentGaps,
     private readonly lastPointAt = -Infinity,
   ) {}
 
@@ -312,13 +322,16 @@ export class PackChanges {
    * few only has the manifest read.
    */
   #count(id: string, ends: ReadonlyMap<number, number>): void {
-    const pack = this.#pack(id), { counted, gaps = [] } = pack;
+    const pack = this.#pack(id), { counted } = pack, { recentGaps } = this;
+    const gaps = recentGaps.get(id) ?? pack.gaps?.toSorted((a, b) => a[0] - b[0]) ?? [];
     const open: readonly Span[] = counted === null
       ? [[-Infinity, Infinity]]
       : [[-Infinity, counted[0]], ...gaps, [counted[1], Infinity]];
     const offsets = [...ends.keys()].sort((a, b) => a - b), left: Span[] = [];
+    let next = 0;
     for (let [after, before] of open) {
-      for (const at of offsets.filter((at) => at > after && at < before)) {
+      while (offsets[next] <= after) next++;
+      for (let at; (at = offsets[next]) < before; next++) {
         pack.pieces++;
         pack.counted = [
           Math.min(pack.counted?.[0] ?? at, at),
@@ -331,9 +344,13 @@ export class PackChanges {
     }
     // Between neighbours there are only headers, so the widest gaps are those that pieces can fill.
     const widthOf = (gap: Span) => gap[1] - gap[0];
-    pack.gaps = pack.pieces === pack.facts?.pieces ? undefined : left
-      .filter((gap) => Number.isFinite(widthOf(gap)))
-      .sort((a, b) => widthOf(b) - widthOf(a)).slice(0, MAX_GAPS);
+    const inner = left.filter((gap) => widthOf(gap) >= LEAST_GAP && widthOf(gap) < Infinity);
+    recentGaps.delete(id);
+    recentGaps.set(id, inner);
+    if (recentGaps.size > MOST_RECENT_PACKS) recentGaps.delete(recentGaps.keys().next().value!);
+    pack.gaps = pack.pieces === pack.facts?.pieces
+      ? undefined
+      : inner.toSorted((a, b) => widthOf(b) - widthOf(a)).slice(0, MAX_GAPS);
   }
 
   #learn({ id, ino, size, seal, targets, pieces, repacked, copies }: PackRecord): void {

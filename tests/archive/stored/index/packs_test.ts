@@ -20,20 +20,25 @@ Deno.test("a piece counts once, in whatever order the records of its pack come",
   const records = inos.map((ino) => replayed.index.inodes.recordsOf(0, ino).at(-1)!.record);
   const [{ id }] = replayed.index.packs.all();
 
-  /** Each list is a segment of a point. */
-  const countOf = (...segments: InodeRecord[][]) => {
+  /** Each list is a segment of a point. Without `remembers`, a new process takes each. */
+  const counter = (remembers: boolean) => (...segments: InodeRecord[][]) => {
     using db = new Tables(env.spool);
-    const tables = new PackTables(db);
+    const tables = new PackTables(db), recentGaps = new Map();
     tables.create();
     for (const segment of segments) {
       db.change(() => {
-        const changes = new PackChanges(tables, { eraNr: 0, nr: 1 });
+        const changes = new PackChanges(
+          tables,
+          { eraNr: 0, nr: 1 },
+          remembers ? recentGaps : new Map(),
+        );
         for (const record of segment) changes.replace(null, record);
         changes.save();
       });
     }
     return tables.get(id)!.pieces;
   };
+  const countOf = counter(false), inOneGo = counter(true);
   const every = (step: number, from: number) => records.filter((_, i) => i % step === from);
   const [ends, middle] = [records.toSpliced(50, 100), records.slice(50, 150)];
   assert.equal(countOf(ends, middle), FILES);
@@ -42,4 +47,6 @@ Deno.test("a piece counts once, in whatever order the records of its pack come",
   assert.equal(countOf(ends, middle.slice(1), ends, middle.slice(1)), FILES - 1);
   // With more gaps than it keeps, it counts too few, and never too many.
   assert.ok(countOf(every(2, 0), every(2, 1), records) < FILES);
+  assert.equal(inOneGo(every(2, 0), every(2, 1), records), FILES);
+  assert.equal(inOneGo(every(2, 0), every(2, 1).slice(1), records.slice(2)), FILES - 1);
 });
