@@ -1,7 +1,7 @@
 /** What the parts of an import share: its counts, and looking up, making, updating and removing inodes. */
 
 import { ROOT_INO } from "../../../format/constants.ts";
-import { ENOSPC, ENOTDIR, EROFS } from "../../../format/errno.ts";
+import { ENOSPC, ENOTDIR, EROFS, errnoText } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo, Link, WholeInode } from "../../../fs/live/volume.ts";
@@ -139,7 +139,11 @@ export class Making {
   /** Reports the failure of one path, unless all others would fail too: then it ends the import. */
   fail(path: string, e: unknown): void {
     const { errno, message } = survivable(e);
-    if (e instanceof SpoolError || errno === ENOSPC || errno === EROFS) throw e;
+    if (e instanceof SpoolError) throw e;
+    // The call's own message names a file of the staging directory, which tells nobody anything.
+    if (errno === ENOSPC || errno === EROFS) {
+      throw new FsError(errno, `cannot import ${path || "."}: ${errnoText(errno)}`);
+    }
     this.problem(path, message);
   }
 

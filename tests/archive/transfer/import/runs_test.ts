@@ -125,7 +125,10 @@ Deno.test("a device that fills up within a run ends the import, which can be rep
   rig.step = (what) => {
     if (/make|write/.test(what) && rig.disk.tree().has("in/a")) throw errnoError(ENOSPC);
   };
-  await assert.rejects(rig.import("t.tgz"), { errno: ENOSPC });
+  await assert.rejects(rig.import("t.tgz"), {
+    errno: ENOSPC,
+    message: /^cannot import in\/b: No space/,
+  });
   assert.deepEqual(namesIn(rig, "in"), ["a"]);
   rig.step = () => {};
   assert.deepEqual([await rig.import("t.tgz"), namesIn(rig, "in")], [[], NAMES]);
