@@ -10,9 +10,10 @@ import { S_IFDIR, S_IFMT } from "../../../../format/linux.ts";
 import { FaultyS3 } from "../../../helpers/faulty_s3.ts";
 import type { Listing } from "../export/place.ts";
 import { bucketAt, serve } from "./bucket.ts";
+import { sampleOr } from "../../../helpers/long.ts";
 import { ImportRig } from "./rig.ts";
 
-const CASES = Number(Deno.env.get("SCOUTFS_SOURCES") ?? 3), SEED = 1;
+const CASES = Number(Deno.env.get("SCOUTFS_SOURCES") ?? sampleOr(3, 25)), SEED = 1;
 
 /** `pack` makes `source` from within `tree`, and `unpack` fills `right` from it. */
 interface Kind {
