@@ -55,7 +55,8 @@ const RATIOS: readonly [Row, string, string, ...Row[]][] = [
 const NEIGHBOURS = 100, LONE_READS = 41;
 /** An agent has settled once it takes less than this share of a processor, or after so many seconds. */
 const SETTLED_SHARE = 0.01, SETTLING_SECONDS = 40;
-const IDLE_SECONDS = 20;
+/** Some jobs of an idle agent run once a minute. */
+const IDLE_SECONDS = 60;
 
 const printRow = (...cells: (string | number)[]) => console.log(`| ${cells.join(" | ")} |`);
 function printHead(...cells: string[]): void {
@@ -223,26 +224,26 @@ class Trial {
     if (this.#wants("idle", "reader")) {
       await host.startAgent();
       await this.#settle(this.#wants("idle") ? SETTLING_SECONDS : 15);
-      const both = this.#wants("idle") ? await this.#shareDuring(IDLE_SECONDS) : null;
+      const minutes: number[] = [];
+      while (this.#wants("idle") && minutes.length < 2) {
+        minutes.push(await this.#shareDuring(IDLE_SECONDS));
+      }
       if (this.#wants("reader")) await this.#readAlone();
       await host.stopAgent();
-      if (both !== null) await this.#printIdle(both);
+      if (minutes.length > 0) await this.#printIdle(minutes);
     }
     if (this.#wants("restore")) this.#check("m/t", "archive stage -r m/t");
   }
 
-  /** `both`: the share that agent and mount took together. */
-  async #printIdle(both: number): Promise<void> {
+  /** Gets the shares that agent and mount took together. In the first minute the runtime still compiles. */
+  async #printIdle([first, second]: number[]): Promise<void> {
     // The last commit of the readers' files must not count as the mount's own cost.
     this.host.sh("sync m");
     await this.#settle(SETTLING_SECONDS);
-    const alone = await this.#shareDuring(IDLE_SECONDS);
-    const [added, own] = [both - alone, alone].map((share) => (100 * share).toFixed(2));
-    this.#printFigure(
-      "idle",
-      both - alone,
-      `${added} % of a processor, beside the mount's own ${own} %`,
-    );
+    const alone = await this.#shareDuring(IDLE_SECONDS / 2);
+    const [a, b, own] = [first - alone, second - alone, alone].map((n) => (100 * n).toFixed(2));
+    const text = `${a} % of a processor in the first minute, then ${b} %; the mount alone ${own} %`;
+    this.#printFigure("idle", second - alone, text);
   }
 
   async #shareDuring(seconds: number): Promise<number> {
