@@ -11,7 +11,7 @@ import { EIO, ENODATA, ENOENT, ESTALE } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
-import type { InodeInfo, VolumeFile } from "../../../fs/live/volume.ts";
+import type { InodeInfo, Range, VolumeFile } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { survivable } from "../../base/errors.ts";
 import { type Agent, agentOf } from "../../transfer/agent.ts";
@@ -20,6 +20,7 @@ import {
   compareOnline,
   type Comparison,
   PARTLY_OFFLINE,
+  without,
 } from "../../transfer/read/compare.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import type { Fetcher } from "../../transfer/read/fetch.ts";
@@ -162,19 +163,41 @@ async function releaseDamaged(
   info: InodeInfo,
   pieces: readonly Piece[],
 ): Promise<string[]> {
+  const recorded: Range[] = [];
   for (const piece of pieces) {
-    await fetcher.fetch(piece, async ({ data }) => {
+    const ranges = await fetcher.fetch(piece, async ({ ranges, data }) => {
       for await (const _ of data) agent.signal.throwIfAborted();
+      return ranges;
     }).catch((e) => orderThaw(agent, e));
+    for (const { offset, length } of ranges) {
+      recorded.push(blocksOf({ offset: piece.offset + offset, bytes: length }));
+    }
   }
   await using open = await agent.volume.open(info.ino);
   const paths: string[] = [];
   for (const piece of pieces) paths.push(await keepAside(agent, open, info, piece));
   await agent.volume.sync();
   if (await open.version() !== info.dataVersion) throw new FsError(ESTALE, "it was changed");
+  await fillLostBlocks(open, info, recorded);
   for (const piece of pieces) await open.release(info.dataVersion, blocksOf(piece));
   await agent.volume.sync();
   return paths;
+}
+
+/**
+ * `fsck` leaves a hole where an extent was lost, and a hole is neither released nor staged. So each hole
+ * within the `recorded` data gets blocks of zeros, which is what it reads as.
+ */
+async function fillLostBlocks(open: VolumeFile, info: InodeInfo, recorded: readonly Range[]) {
+  const zeros = new Uint8Array(SALVAGE_BYTES), { size, dataVersion } = info;
+  const withoutData = without(recorded, await Array.fromAsync(open.dataRanges()));
+  const offline = await open.offlineRanges(blocksOf({ offset: 0, bytes: size }));
+  for (const hole of without(withoutData, offline)) {
+    const end = Math.min(endOf(hole), size);
+    for (let at = hole.offset; at < end; at += zeros.length) {
+      await open.stage(dataVersion, at, zeros.subarray(0, end - at));
+    }
+  }
 }
 
 /** Copies the bytes of a piece into a file of their own. What the device cannot read becomes a hole. */

@@ -61,6 +61,18 @@ const SECOND_COPIES: Record<string, (rig: Rig, ino: number) => Promise<unknown>>
 };
 
 for (const shape of ["small", "large", "sparse"]) {
+  Deno.test(`a ${shape} file that has lost extents is repaired, and keeps its own holes`, async () => {
+    for (const losesAll of [false, true]) {
+      const { rig, f, data } = await copied(shape), { blocks } = rig.disk.damage(f.ino);
+      const count = blocks.size;
+      if (losesAll) blocks.clear();
+      else blocks.delete(0);
+      assert.equal(results(await online(rig, { repair: true })), "f repaired");
+      f.reads(data);
+      assert.equal(rig.disk.get(f.ino).blocks.size, count);
+    }
+  });
+
   Deno.test(`a second copy of a ${shape} file has the first one's checksums, rotten or not`, async () => {
     for (const [cause, act] of Object.entries(SECOND_COPIES)) {
       for (const rots of [false, true]) {
