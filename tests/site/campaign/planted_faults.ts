@@ -69,8 +69,8 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   },
   "restore-splits-hard-links": {
     file: "archive/transfer/plan/plan.ts",
-    right: "item && inodeKeyOf(era, item)",
-    wrong: "item && `${escaped(path)} ${inodeKeyOf(era, item)}`",
+    right: "[inodeKeyOf(era, item)",
+    wrong: "[`${escaped(path)} ${inodeKeyOf(era, item)}`",
     symptom: /lacks (\S+) .*inode=(\S+)[^]*has \1 .*inode=(?!\2 )/,
     steps: ["reclaimAndGoBack"],
   },
