@@ -1,6 +1,6 @@
 /**
  * Finds the files of one pack in a directory target, where each folder has a 256th of all packs. A whole name
- * takes one call. The names of a pack's other editions cannot be guessed, so for those a folder is read, and
+ * is looked up. The names of a pack's other editions cannot be guessed, so for those a folder is read, and
  * its names are kept while its times stay the same.
  *
  * Invariant: an answer is what reading the folder would give now, whoever has changed it.
@@ -46,10 +46,12 @@ export class PackFolders {
 
   /** The sorted names of the files that begin with `start`. ENOENT also means that there are none. */
   async find(folder: string, start: string): Promise<string[]> {
+    // For a whole name too: an NFS client would otherwise answer from its cache of names.
+    const version = await versionOf(folder);
     if (WHOLE_NAME.test(start)) {
       return (await Deno.lstat(`${folder}/${start}`)).isDirectory ? [] : [start];
     }
-    const names = await this.#namesIn(folder), found: string[] = [];
+    const names = await this.#namesIn(folder, version), found: string[] = [];
     for (let at = 0; (at = names.indexOf(`/${start}`, at) + 1) > 0;) {
       found.push(names.slice(at, names.indexOf("/", at)));
     }
@@ -57,8 +59,8 @@ export class PackFolders {
     return structuredClone(found.filter(isKey).sort());
   }
 
-  async #namesIn(folder: string): Promise<string> {
-    const version = await versionOf(folder), now = performance.now();
+  async #namesIn(folder: string, version: string): Promise<string> {
+    const now = performance.now();
     let seen = this.#seen.get(folder);
     if (seen?.version !== version) this.#seen.set(folder, seen = { version, since: now });
     if (seen.names !== undefined) return seen.names;
