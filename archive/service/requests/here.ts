@@ -8,9 +8,14 @@
 import { EDQUOT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { survivable } from "../../base/errors.ts";
-import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { batchesOf, InodeSet } from "../../stored/catalog/inode_set.ts";
 import type { Agent } from "../../transfer/agent.ts";
-import { surveyTrees, type Tell, unreadableOutcome } from "../../stored/copies/survey.ts";
+import {
+  type Outcome,
+  surveyTrees,
+  type Tell,
+  unreadableOutcome,
+} from "../../stored/copies/survey.ts";
 import { ROOT } from "../query/access.ts";
 import { tapesOf } from "../../base/media.ts";
 import type { Listed } from "../../transfer/stage/plan.ts";
@@ -48,14 +53,18 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
   const { monitor, signal } = agent, stager = new Stager(agent);
   const gathered = await gather(agent, ROOT, named(agent, roots), { recursive: true, keepMs: 0 });
   monitor.expected = gathered.offline;
-  const request = await createRequest(agent, gathered).catch(survivable);
-  if (request instanceof FsError) {
-    if (request.errno !== ENOSPC && request.errno !== EDQUOT) throw request;
+  const withoutRecord = (refusal: FsError): Staging => {
+    if (refusal.errno !== ENOSPC && refusal.errno !== EDQUOT) throw refusal;
     monitor.log(
-      `warning: the files are not held, and none is left to the agent: ${request.message}`,
+      `warning: the files are not held, and none is left to the agent: ${refusal.message}`,
     );
     return unrecorded(agent, stager, roots);
-  }
+  };
+  const request = await createRequest(agent, gathered).catch(survivable);
+  if (request instanceof FsError) return withoutRecord(request);
+  /** Takes over if the metadata device fills up meanwhile. */
+  let rest: Staging | null = null;
+  const online = new InodeSet(), failed = new InodeSet();
   let told: Tell, isDone = false;
   const serving = new Serving(agent, stager, request.record, {
     signal,
@@ -64,10 +73,23 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
   }, agent.targets.values().some(tapesOf) ? [] : gathered.places);
   return {
     async round(tell) {
-      told = tell;
-      isDone = await serving.run();
+      if (rest !== null) return await rest.round(tell);
+      const putOff = new InodeSet();
+      const toldAlike = ({ result }: Outcome) =>
+        result === "later" ? putOff : result === "failed" ? failed : online;
+      told = (outcome) => {
+        toldAlike(outcome).add(outcome.ino);
+        tell(outcome);
+      };
+      const result = await serving.run().catch(survivable);
+      isDone = result === true;
+      if (!(result instanceof FsError)) return;
+      rest = withoutRecord(result);
+      await rest.round((outcome) => {
+        if (!toldAlike(outcome).has(outcome.ino)) tell(outcome);
+      });
     },
-    end: async () => isDone ? undefined : await request.handOver(),
+    end: async () => isDone || rest !== null ? undefined : await request.handOver(),
     [Symbol.asyncDispose]: () => request[Symbol.asyncDispose](),
   };
 }
@@ -86,6 +108,7 @@ function unrecorded(agent: Agent, stager: Stager, roots: readonly number[]): Sta
       return stager.plan.run({
         user: 0,
         termsOf: () => ({}),
+        onUnreadable: (_, failure) => tell(failure),
         onOutcome(_, outcome) {
           if (outcome.result === "later") later.push(outcome.ino);
           tell(outcome);

@@ -130,6 +130,10 @@ export class Serving {
         termsOf: (file) => this.#termsOf(file),
         // The next round notes why the file is gone, or finds that it was cancelled.
         onSkipped: () => tally.needsCheck = true,
+        onUnreadable: async (nr, failure) => {
+          this.parties.tell(failure);
+          await this.#fail({ tally, nr, note: { state: "failed", reason: failure.reason } });
+        },
         onOutcome: (...ended) => this.#record(tally, ...ended),
       }, this.#offlineFiles(tally));
       if (tally.later > 0) return await this.writeProgress().then(() => false);

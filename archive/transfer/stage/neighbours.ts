@@ -18,10 +18,14 @@ const WINDOW = { least: 16, inherited: 128, most: 4096 };
 const MAX_SKIPPED = 8;
 /** A scan that has had no waiter for so long is forgotten. */
 const IDLE_MS = 60_000;
+/** After so many waits in a row for files that a scan has passed, its user has begun anew. */
+const MAX_STRAGGLERS = 32;
 const MAX_SCANS = 64;
 
 export class Scan {
   at = 0;
+  /** Waits for files that it has passed, since its last step forward. */
+  stragglers = 0;
   /** The bytes of each of the next entries, as far as those were taken to be fetched. */
   readonly taken: number[] = [];
   /** Directories that the user does not seem to get into. */
@@ -69,6 +73,7 @@ export class Scan {
     this.#passed = this.#passed.concat(this.#next.splice(0, steps)).slice(-this.window);
     this.last = this.#passed.at(-1)!;
     this.taken.splice(0, steps);
+    this.stragglers = 0;
     return this;
   }
 }
@@ -83,7 +88,9 @@ export class Neighbours {
   /** Notes that `user` waits for a file. */
   async scanAt(user: number, file: Entry): Promise<Scan> {
     const now = this.clock.now();
-    const all = this.#scans.filter(({ at }) => Math.abs(now - at) <= IDLE_MS);
+    const all = this.#scans.filter(({ at, stragglers }) =>
+      Math.abs(now - at) <= IDLE_MS && stragglers < MAX_STRAGGLERS
+    );
     const own = all.filter((scan) => scan.user === user);
     const beside = own.find(({ last }) => last.parent === file.parent);
     const expecting = await expectingScan(own, file.ino);
@@ -130,7 +137,10 @@ export class Neighbours {
 /** Advances the scan that has foreseen the file, if there is one. */
 async function expectingScan(scans: readonly Scan[], ino: number): Promise<Scan | undefined> {
   for (const scan of scans) {
-    if (scan.hasPassed(ino)) return scan;
+    if (scan.hasPassed(ino)) {
+      if (ino !== scan.last.ino) scan.stragglers++;
+      return scan;
+    }
     const steps = scan.window === 0 ? Infinity : await scan.distanceTo(ino);
     if (steps < Infinity) return scan.advance(steps);
   }

@@ -11,7 +11,12 @@
 import { FairSlots } from "../../base/fair_slots.ts";
 import { type Agent, renewedAgent } from "../agent.ts";
 import { Copies } from "../../stored/copies/copies.ts";
-import { type Outcome, type Subject, survey } from "../../stored/copies/survey.ts";
+import {
+  type Outcome,
+  type Subject,
+  survey,
+  unreadableOutcome,
+} from "../../stored/copies/survey.ts";
 import { tapePlaces } from "../read/tape_order.ts";
 import { FilesByPlace, PackPlaces, placeIn } from "./by_place.ts";
 import { RUN_FILES, runsOf } from "./run.ts";
@@ -64,8 +69,10 @@ export interface Order {
   readonly isHeld?: boolean;
   /** Gets the file as it is when its turn has come. Null if it is not wanted any more. */
   termsOf(file: Subject): Terms | null;
-  /** Called for each file that is gone, unreadable or not wanted any more. */
+  /** Called for each file that is gone or not wanted any more. */
   onSkipped?(): void;
+  /** Called for each file whose inode cannot be read when its turn has come. */
+  onUnreadable?(nr: number, outcome: Outcome): Promise<void> | void;
   /** Called for each of the others. */
   onOutcome(listed: Listed, outcome: Outcome, agent: Agent): Promise<void> | void;
 }
@@ -133,6 +140,7 @@ interface Looked {
   readonly agent: Agent;
   readonly copies: Copies;
   readonly found: ReadonlyMap<number, Subject>;
+  readonly failed: ReadonlyMap<number, Outcome>;
 }
 
 export class Plan {
@@ -206,9 +214,10 @@ export class Plan {
   }
 
   async #look(batch: readonly { ino: number }[]): Promise<Looked> {
-    const agent = renewedAgent(this.first), { files } = await survey(agent, batch);
+    const agent = renewedAgent(this.first), { files, unreadable } = await survey(agent, batch);
     const found = new Map(files.map((file) => [file.info.ino, file]));
-    return { agent, found, copies: await Copies.of(agent) };
+    const failed = new Map(unreadable.map((inode) => [inode.ino, unreadableOutcome(inode)]));
+    return { agent, found, failed, copies: await Copies.of(agent) };
   }
 
   async #begin(
@@ -227,10 +236,11 @@ export class Plan {
     section.begin(files.length);
     group.underWay += files.length;
     try {
-      const { agent, found, copies } = await looking, wanted: (Listed & Wanted)[] = [];
+      const { agent, found, failed, copies } = await looking, wanted: (Listed & Wanted)[] = [];
       for (const { ino, nr } of files) {
         const file = found.get(ino), terms = file && order.termsOf(file);
         if (terms) wanted.push({ file, nr, ...terms });
+        else if (failed.has(ino)) await order.onUnreadable?.(nr, failed.get(ino)!);
         else order.onSkipped?.();
       }
       for (const run of group.isOnTape ? wanted.map((one) => [one]) : runsOf(wanted)) {

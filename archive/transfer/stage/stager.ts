@@ -6,6 +6,7 @@
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
+import { ENOSPC } from "../../../format/errno.ts";
 import type { Agent } from "../agent.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
 import { Allowances, type Settle } from "../read/allowances.ts";
@@ -115,6 +116,8 @@ export class Stager {
       one.fetched += bytes;
     };
     const refusal = one.hold && await agent.change({ ino: file.info.ino, set: holding(one) });
+    // No further file would get its hold, so the list's owner has to do without.
+    if (refusal && refusal.errno === ENOSPC) throw refusal;
     const failure = refusal || await this.#scheduler.run(
       claimantOf(order),
       file.info.offlineBlocks * SM_SIZE,

@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { TargetError } from "../../../../archive/base/errors.ts";
 import { stageFiles } from "../../../../archive/agent/commands.ts";
 import { RELEASABLE } from "../../../../archive/stored/state/queues.ts";
+import { EIO } from "../../../../format/errno.ts";
+import { errnoError } from "../../../../fs/io/errors.ts";
 import { isMountLost } from "../../../../fs/live/volume.ts";
 import { readAll } from "../../agent/readers.ts";
 import { Rig } from "../../agent/rig.ts";
@@ -138,6 +140,39 @@ Deno.test("after a crash at each step of a run, its files are whole and can be r
   }
 });
 
+Deno.test("`stage` goes on when the metadata device fills up, and tells of each file once", async () => {
+  for (let nth = 1; nth <= 3; nth++) {
+    const { rig, files } = await released(["a"], 16 << 10, 12);
+    rig.before(/read packs/, () => rig.disk.isMetaFull = true, nth);
+    const lines = await rig.stage({ wait: true });
+    assert.ok(rig.disk.isMetaFull);
+    assert.deepEqual([lines.match(/f\d+/g)?.length, lines.match(/done|already/g)?.length], [
+      12,
+      12,
+    ]);
+    for (const file of files) file.reads();
+  }
+});
+
+for (const obstacle of ["a thaw", "a full metadata device"]) {
+  Deno.test(`an inode that cannot be read in its turn fails, beside ${obstacle}`, async () => {
+    const { rig, files: [bad] } = await released(["a"], 4 << 20, 3), archive = await rig.archive();
+    const isFull = rig.disk.isMetaFull = obstacle !== "a thaw", { volume } = archive;
+    rig.places.a.isCold = !isFull;
+    let goodReads = isFull ? 2 : 1;
+    const describe: typeof volume.describe = async (inos) =>
+      (await volume.describe(inos)).map((info, i) =>
+        inos[i] === bad.ino && goodReads-- <= 0 ? errnoError(EIO) : info
+      );
+    const results: string[] = [], others = isFull ? "done" : "later";
+    await stageFiles({ ...archive, volume: { ...volume, describe } }, [1], {
+      wait: false,
+      dryRun: false,
+    }, ({ result }) => results.push(result));
+    assert.deepEqual(results, ["failed", others, others]);
+  });
+}
+
 async function releasedTree(paths: string[]) {
   const rig = await Rig.make(["a"], { packBytes: 8 << 20 });
   const files = paths.map((path) => rig.file(path, 100));
@@ -162,6 +197,22 @@ Deno.test("a walk through a tree takes few requests, and fetches nothing beside 
   const [requests, descriptions, staged, commits] = counts;
   // There are also 283 directories.
   assert.ok(requests < 40 && descriptions < 1800 && staged === 1000 && commits <= 1, `${counts}`);
+});
+
+Deno.test("a walk that is repeated right after a release is fetched ahead again", async () => {
+  const { rig, files } = await releasedTree(tree("a", 400));
+  await rig.whileServing(async () => {
+    for (let walk = 0; walk < 2; walk++) {
+      let waits = 0;
+      for (const file of files) {
+        waits += Number(file.isOffline());
+        assert.equal(await readAll(rig, file), 0);
+      }
+      // At first, the second walk cannot be told from readers who lag behind the first.
+      assert.ok(waits < 40 + 32 * walk, `${waits}`);
+      assert.equal((await rig.release()).match(/done/g)?.length, 400);
+    }
+  });
 });
 
 Deno.test("a reader of one directory gets nothing from those below it", async () => {
