@@ -29,6 +29,8 @@ import type { Waiter, Waits } from "./waits.ts";
 
 /** Of one scan. A program that stops reading leaves no more than this fetched in vain. */
 const MOST_BYTES_AHEAD = 128 << 20;
+/** Each of these is in memory several times while it is decoded and passed to the mount. */
+const LONG_RUNS = { leastBytes: 1 << 20, atOnce: 4 };
 
 type IsReadable = (info: InodeInfo) => boolean;
 
@@ -46,6 +48,7 @@ const bytesOf = (all: Iterable<Guess>): number => sumOf(Array.from(all, ({ bytes
 export class FetchAhead {
   readonly #neighbours: Neighbours;
   readonly #guessing = new Slots(1);
+  readonly #longRuns = new Slots(LONG_RUNS.atOnce);
   /** The inodes that are being described. Their readers may get them meanwhile. */
   #candidates = new Set<number>();
   /** Those that have no slot yet, by inode. */
@@ -142,7 +145,9 @@ export class FetchAhead {
       }
     };
     const settle = () => [...begun, ...dequeue()].forEach((one) => one.settle(one.fetched));
-    this.spawn(this.scheduler.run({ user, isWaiter: false }, 0, stage).finally(settle));
+    const schedule = () => this.scheduler.run({ user, isWaiter: false }, 0, stage);
+    const isLong = run.length > 1 && bytesOf(run) >= LONG_RUNS.leastBytes;
+    this.spawn((isLong ? this.#longRuns.run(schedule) : schedule()).finally(settle));
   }
 
   /** Returns the files that have left the run. */
