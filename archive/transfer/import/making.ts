@@ -1,7 +1,7 @@
 /** What the parts of an import share: its counts, and looking up, making, updating and removing inodes. */
 
 import { ROOT_INO } from "../../../format/constants.ts";
-import { ENOSPC, ENOTDIR, EROFS, errnoText } from "../../../format/errno.ts";
+import { EDQUOT, ENOSPC, ENOTDIR, EROFS, errnoText } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo, Link, WholeInode } from "../../../fs/live/volume.ts";
@@ -144,7 +144,7 @@ export class Making {
     if (errno === ENOSPC || errno === EROFS) {
       throw new FsError(errno, `cannot import ${path || "."}: ${errnoText(errno)}`);
     }
-    this.problem(path, message);
+    this.problem(path, errno === EDQUOT ? errnoText(errno) : message);
   }
 
   countImported(path: string, bytes: number): void {

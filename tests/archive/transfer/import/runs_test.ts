@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { listLocal } from "../../../../archive/stored/sources/open.ts";
 import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { importTree } from "../../../../archive/transfer/import/import.ts";
-import { ENOSPC } from "../../../../format/errno.ts";
-import { errnoError } from "../../../../fs/io/errors.ts";
+import { EDQUOT, ENOSPC } from "../../../../format/errno.ts";
+import { errnoError, FsError } from "../../../../fs/io/errors.ts";
 import type { Link } from "../../../../fs/live/volume.ts";
 import { sampleOr } from "../../../helpers/long.ts";
 import { KILLED, Site } from "../../model/site.ts";
@@ -134,6 +134,19 @@ Deno.test("a device that fills up within a run ends the import, which can be rep
   assert.deepEqual([await rig.import("t.tgz"), namesIn(rig, "in")], [[], NAMES]);
   await rig.once();
   assert.equal((await rig.status()).needs, "can go");
+});
+
+Deno.test("a member that a quota refuses is reported by its own name", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(TREE);
+  rig.step = (what) => {
+    if (/write/.test(what) && rig.disk.tree().has("in/b")) {
+      throw new FsError(EDQUOT, "pwrite failed on '8efd4cb80c44e61b'");
+    }
+  };
+  const problems = await rig.import("t.tgz", { mount: mountOf(rig, true) });
+  assert.deepEqual(problems, ["in/c: Disk quota exceeded (122)"]);
+  assert.deepEqual(namesIn(rig, "in"), ["a", "b"]);
 });
 
 Deno.test("repeated names, links and large members keep their order among small ones", async () => {
