@@ -73,10 +73,11 @@ program.command("campaign").description("users, an administrator and faults on a
   .addOption(
     new Option("--steps <names...>", "only these procedures and faults").choices(STEP_NAMES),
   )
+  .option("--from <commit>", "begin with its package, and upgrade before the first round")
   .option("--small", "with a quarter of the data, for shorter rounds")
   .option("--hold", "after a failure, keep the site until Ctrl-C")
-  .action(async ({ seed, minutes, steps = STEP_NAMES, small = false, hold = false }) => {
-    await runCampaign({ seed, minutes, steps, isSmall: small, holds: hold });
+  .action(async ({ seed, minutes, steps = STEP_NAMES, from, small = false, hold = false }) => {
+    await runCampaign({ seed, minutes, steps, from, isSmall: small, holds: hold });
     console.log("ok");
   });
 

@@ -7,7 +7,7 @@
 import { pause } from "../../../fs/sys/pause.ts";
 import { ensurePackages } from "../../setup.ts";
 import { Site } from "../site.ts";
-import { bash, HOME } from "../systems.ts";
+import { bash, debianPackage, HOME } from "../systems.ts";
 import { Dice } from "./dice.ts";
 import { CACHE_MIB, requireHealth } from "./health.ts";
 import { History } from "./history.ts";
@@ -62,6 +62,8 @@ export interface Settings {
   readonly steps: readonly string[];
   /** A quarter of the data, which hardly exceeds the device. Rounds are shorter. */
   readonly isSmall: boolean;
+  /** The site begins with this commit's package, and is upgraded before the first round. */
+  readonly from?: string | undefined;
   readonly beforeBoot?: (site: Site) => void;
   /** After a failure the site stays until Ctrl-C. */
   readonly holds?: boolean;
@@ -72,7 +74,17 @@ function* inTurns(names: readonly string[], dice: Dice): Generator<string, undef
   while (names.length > 0) yield* dice.shuffled(names);
 }
 
-async function runRounds(world: World, { seed, minutes, steps }: Settings): Promise<void> {
+/** The older version stores all projects, so that the rounds work on what it has left. */
+async function upgradeFrom(commit: string, world: World, dice: Dice): Promise<void> {
+  await world.withAllProjects(() => requireHealth(world, dice));
+  world.history.announce(`upgrade from ${commit}`);
+  await procedures.upgrade(world, dice);
+  await requireHealth(world, dice);
+  world.history.count(`procedures: upgrade from ${commit}`);
+}
+
+async function runRounds(world: World, { seed, minutes, steps, from }: Settings): Promise<void> {
+  if (from !== undefined) await upgradeFrom(from, world, new Dice(`${seed} upgrade`));
   const end = performance.now() + minutes * 60_000, { history } = world;
   const [procedures, faults] = [PROCEDURES, FAULTS].map((table, i) =>
     inTurns(steps.filter((name) => name in table), new Dice(`${seed} order ${i}`))
@@ -123,9 +135,11 @@ const interrupt = () => new Promise<void>((resolve) => Deno.addSignalListener("S
 export async function runCampaign(settings: Settings): Promise<void> {
   ensurePackages(["python", "rsync", "git", "sqlite", "logrotate"]);
   const name = `campaign${Deno.pid}`, ended = new AbortController();
+  const { from } = settings, current = await debianPackage();
   await using site = await Site.create(name, {
+    deb: from === undefined ? current : await debianPackage(from),
     hosts: ["unit", "fstab", "nofail"],
-    mountOptions: [`cache_size=${CACHE_MIB}M`, EVICT_SOON],
+    mountOptions: [`cache_size=${CACHE_MIB}M`, ...from === undefined ? [EVICT_SOON] : []],
     async beforeBoot(site) {
       await site.resizeDataDisk(DATA_BYTES.first);
       settings.beforeBoot?.(site);

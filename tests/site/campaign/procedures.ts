@@ -1,6 +1,7 @@
 /** What the administrator does to the site while it is in use, each as its page of the manual says. */
 
 import assert from "node:assert/strict";
+import { EVICT_SOON } from "../half_dead.ts";
 import { until } from "../site.ts";
 import { bash, debianPackage } from "../systems.ts";
 import { RULES } from "./configuration.ts";
@@ -126,15 +127,18 @@ export const grow: Step = async (world, dice) => {
   assert.ok(Number(size) > bytes - DATA_BYTES.step, `the volume has not grown: ${size}`);
 };
 
-/** upgrading.md: "Node by node". The package is the same: `deno task site upgrade` has an older one. */
+/** upgrading.md: "Node by node". It also adds `EVICT_SOON`, which version 0.3 refuses. */
 export const upgrade: Step = async (world) => {
   Deno.copyFileSync(await debianPackage(), `${world.shared}/newer.deb`);
   for (const host of world.site.hosts) {
+    const optionsFile = host.nr === 1 ? "/etc/scoutfs/v.conf" : "/etc/fstab";
     await world.hosts.withdraw([host], async () => {
       await world.run(
         host,
         `systemctl stop smbd scoutfs-archive; scoutfs umount /mnt/vol
         dpkg -i /site/newer.deb
+        sed -i '/${EVICT_SOON}/!s/cache_size=/${EVICT_SOON},&/' ${optionsFile}
+        systemctl daemon-reload
         ${host.nr === 1 ? "systemctl restart scoutfs@v" : "mount /mnt/vol"}
         systemctl start scoutfs-archive smbd`,
       );
