@@ -17,14 +17,18 @@ const RECURSIVE = ["-r, --recursive", "take all files below directories"] as con
 
 const FILES_FROM = [
   "--files-from <file>",
-  "also the paths in this list, by lines or zero bytes; - is standard input",
+  "read paths from this file, one on each line or ended by NUL; - is standard input",
 ] as const;
 
 const repeated = (value: string, earlier: string[] = []) => [...earlier, value];
 
 const FILE_COMMANDS = [
   ["copy", "Copy files to their targets now", "wait for targets that are away"],
-  ["release", "Free the blocks of files whose copies are verified", "copy first what lacks a copy"],
+  [
+    "release",
+    "Free the blocks of files whose copies are verified",
+    "first copy the files that lack a copy",
+  ],
 ] as const;
 
 /** Runs a subcommand; `asUser` for all but root. */
@@ -50,10 +54,13 @@ function requirePaths(paths: readonly string[], { filesFrom }: { filesFrom?: str
 }
 
 function agentCommands(c: Command, perform: Perform): void {
-  c.command("init").description("Check the configuration, then test and label the targets")
-    .option("--mount <path>", "first write a configuration for this mount")
+  c.command("init").description("Begin an archive, or test and label its new targets")
+    .option("--mount <path>", "first write the configuration file, for the volume mounted here")
     .option("--directory <path>", "with --mount: the directory that gets the copies")
-    .option("--spool <path>", "with --mount: a local directory for work in progress")
+    .option(
+      "--spool <path>",
+      "with --mount: a local directory for work in progress (default: /var/spool/scoutfs)",
+    )
     .option(
       "--replace <target>",
       "this target is lost: label its empty replacement, to be refilled; may be repeated",
@@ -65,9 +72,12 @@ function agentCommands(c: Command, perform: Perform): void {
   c.command("upgrade").description("Bring the archive to format 3, which older agents refuse")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/upgrade.ts")).upgradeAll(r, o)));
-  c.command("run").description("Run the agent in the foreground")
+  c.command("run").description("Run the agent, which copies, releases and stages by itself")
     .option("--once", "copy what is due, release, write a restore point and exit")
-    .option("--stage-only", "only stage for this node's readers: never copy or be the keeper")
+    .option(
+      "--stage-only",
+      "only stage for this node's readers, and leave the rest to other agents",
+    )
     .action(({ once, stageOnly = false }) => {
       if (once && stageOnly) throw new UsageError("--once and --stage-only exclude each other");
       return perform(async (r) => {
@@ -115,7 +125,7 @@ function fileCommands(c: Command, perform: Perform): void {
     const sub = c.command(verb).description(description).argument("[path...]").option(...FILES_FROM)
       .option(...RECURSIVE).option("-w, --wait", wait).option(...DRY_RUN);
     if (verb === "release") {
-      sub.option("-f, --force", "also what pins, rules and writers keep online");
+      sub.option("-f, --force", "also files that are pinned, kept by a rule, or open for writing");
     }
     sub.action((paths, o) => {
       requirePaths(paths, o);
@@ -127,7 +137,10 @@ function fileCommands(c: Command, perform: Perform): void {
   )
     .argument("<original>", "a file or directory anywhere else")
     .argument("<path>", "its counterpart in the volume; nothing is staged")
-    .option("--other-storage", "you know that the original's filesystem does not show the volume")
+    .option(
+      "--other-storage",
+      "confirm that an original on SMB or sshfs is not the volume's own file",
+    )
     .option(...SERVER)
     .action((original, path, o) => {
       const work: Work = async (r) =>
@@ -190,17 +203,23 @@ function catalogCommands(c: Command, perform: Perform): void {
   const catalog = () => import("./archive/catalog.ts");
   c.command("versions").description("List the archived versions of a path").argument("<path>")
     .action((path) => perform(async (r) => (await catalog()).versions(r, path)));
-  c.command("restore").description("Bring back files, trees or the volume; users' changes stay")
+  c.command("restore").description("Bring back deleted files, old versions or a lost volume")
     .argument("[path...]")
     .option("--all", "the whole volume")
     .option(...FILES_FROM)
-    .option("--deleted", "also all that was deleted below the paths, each as it was last")
+    .option("--deleted", "also the last version of each file that was deleted below the paths")
     .option("--dropped", "the files that fsck has dropped")
     .option("--since <time>", "with --deleted: only what was deleted after that time")
     .option("--at <time>", 'as it was then: "2026-03-01 14:00", "2h ago"')
-    .option("--to <directory>", "a directory of the volume that takes the place of its root")
+    .option(
+      "--to <directory>",
+      "restore below this directory of the volume: a/b becomes DIRECTORY/a/b",
+    )
     .option("--from <target>", "read the catalog from this target only")
-    .option("--thaw", "thaw the cold packs whose files no restore point has; this is billed")
+    .option(
+      "--thaw",
+      "also search cold storage for files that no restore point lists; this is billed",
+    )
     .option(
       "--first <path>",
       "restore this before the rest; may be repeated",
@@ -278,7 +297,7 @@ function exportCommand(c: Command, perform: Perform): void {
     "Write files of the archive to any filesystem, or as a tar stream",
   )
     .argument("[path...]", "default: all").option(...FILES_FROM)
-    .option("--to <directory>", "it takes the place of the volume's root; nothing is replaced")
+    .option("--to <directory>", "write the volume's a/b as DIRECTORY/a/b; nothing is replaced")
     .option("--tar <file>", "write one tar stream instead; - is standard output")
     .option("--sums <file>", "also write a list for `sha256sum -c`")
     .option("--at <time>", 'as it was then: "2026-03-01 14:00", "2h ago"')

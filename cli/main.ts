@@ -31,6 +31,23 @@ function usageText(): string {
   return lines.join("\n");
 }
 
+/** The end of the help, which stays on the screen. A test runs these commands. */
+const FIRST_STEPS = `
+To try a volume and its archive, run this as root in an empty directory:
+    scoutfs mkfs --size 1G meta.img data.img && mkdir mnt
+    scoutfs mount -o metadev_path=meta.img,quorum_slot_nr=0 data.img mnt
+    scoutfs archive init -c try.toml --mount mnt --directory copies --spool spool
+    seq 100000 >original && cp original mnt/file
+    scoutfs archive release -c try.toml --wait mnt/file   # copy it, free its space
+    scoutfs archive compare -c try.toml original mnt/file # check the original
+    rm mnt/file
+    scoutfs archive restore -c try.toml mnt/file          # undelete it
+    scoutfs archive stage -c try.toml mnt/file            # bring its data back
+    cmp original mnt/file
+    scoutfs umount mnt
+
+Each command explains itself: scoutfs COMMAND --help`;
+
 /** Runs one command line; returns the exit status. */
 export async function main(args: readonly string[]): Promise<number> {
   const [first, ...rest] = args;
@@ -40,7 +57,7 @@ export async function main(args: readonly string[]): Promise<number> {
   }
   if (first === "help" && rest.length > 0) return main([rest[0] as string, "--help"]);
   if (first === "--help" || first === "-h" || first === "-?" || first === "help") {
-    return say("help", [usageText(), "Each command explains itself: scoutfs COMMAND --help"]);
+    return say("help", [usageText(), FIRST_STEPS]);
   }
   if (first === "--version") return say("version", [`scoutfs ${config.version}`]);
   const entry = COMMANDS.find((c) => c.name === first);

@@ -52,9 +52,7 @@ export const command: CommandSpec = {
       .argument("[data-device]", "data device or image file")
       .option(
         "-Q, --quorum-slot <NR,ADDR,PORT>",
-        "a quorum slot: number 0-14, IPv4 address and port; repeatable; or only how many members " +
-          "make a majority (2: three slots, for hosts that mount with server_addr) (default: slot 0 " +
-          "on 127.0.0.1 with a free port)",
+        "a quorum slot: number 0-14, IPv4 address and port; may be repeated",
         collect,
       )
       .option("-m, --max-meta-size <SIZE>", "use at most this much of the metadata device")
@@ -77,8 +75,12 @@ export const command: CommandSpec = {
       .option("--data-size <SIZE>", "make the data image file with this size")
       .addHelpText(
         "after",
-        '\nSIZE is a number of bytes, or one with K, M, G, T or P: 10G, 1.5T, "300 MiB". Image files ' +
-          "are sparse and must not exist yet unless -f is given.",
+        "\nEach host that votes for the cluster's leader needs a quorum slot. Without -Q,\n" +
+          "the volume is for one host, which mounts it with quorum_slot_nr=0.\n" +
+          "-Q also takes just the size of a majority: -Q 2 makes three open slots, which\n" +
+          "hosts claim by mounting with server_addr=ADDRESS.\n" +
+          '\nSIZE is a number of bytes, or one with K, M, G, T or P: 10G, 1.5T, "300 MiB".\n' +
+          "Image files are sparse and must not exist yet unless -f is given.",
       )
       .action(async (meta, data, options) => {
         const request = readOptions(meta, data, options);

@@ -47,6 +47,11 @@ export const command: CommandSpec = {
       )
       .option("-s, --sloppy", "ignore unknown mount options")
       .addHelpText("after", `\n${optionHelp()}`)
+      .addHelpText(
+        "after",
+        "\nOn a single host, give quorum_slot_nr=0. A mount that has neither that option\n" +
+          "nor server_addr waits until another mount leads the cluster.",
+      )
       .action(async (dataPath, mountpoint, opts) => {
         if (dataPath === undefined || mountpoint === undefined) {
           throw new UsageError("must provide a data device and a mount point");

@@ -24,18 +24,21 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
     release: [
       "--wait -r /mnt/vol/project",
       "A released file is offline: it keeps its name and size, and a running agent\n" +
-      "brings its data back when a program reads it.",
+      "brings its data back when a program reads it. Without an agent (see `run`),\n" +
+      "the program waits until you `stage` the file.",
     ],
     stage: ["-r /mnt/vol/project"],
     restore: [
       "/mnt/vol/project/report",
+      "A restore by name replaces nothing, so put an old version elsewhere with --to.\n" +
       "Restored files are offline: read them while an agent runs, or use `stage`.",
     ],
   },
-  "For all users, as are status and stage": {
+  "For all users (who can also run status and stage)": {
     compare: [
       "/media/card/project /mnt/vol/project",
-      "The exit status is 0 only if all is equal and has all its copies.",
+      "Run it before you delete an original. The exit status is 0 only if every file\n" +
+      "is equal and has all its copies.",
     ],
     find: ["--offline --size +1M /mnt/vol"],
     du: ["--by user /mnt/vol"],
@@ -50,9 +53,13 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
   "Setting up": {
     init: [
       "--mount /mnt/vol --directory /srv/archive",
-      "A target is a place for copies: a directory, a bucket or tapes.",
+      "A target is a place for copies: a directory, a bucket or tapes.\n" +
+      "If you name another configuration file with -c, give it to every command.",
     ],
-    run: ["--once", "The service scoutfs-archive runs this command without options."],
+    run: [
+      "--once",
+      "The agent stays in the foreground. The service scoutfs-archive runs it for you.",
+    ],
     "quota set": ["--user alice --bytes 10T"],
     pin: ["--for 30d /mnt/vol/project"],
     unpin: ["/mnt/vol/project"],
@@ -101,6 +108,15 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
   },
 };
 
+const TERMS = `Terms:
+  target         a directory, a bucket or a set of tapes that holds copies
+  pack           a tar file on a target, with the data of many files
+  offline        said of a file whose data was released from the volume
+  restore point  the names and attributes of all files at one time
+  catalog        all restore points on a target
+  keeper         the one agent of a cluster that directs the others
+  thaw           to make a pack in a bucket's cold storage readable`;
+
 export const exampleOf = (name: string, [words]: Lesson): string =>
   `scoutfs archive ${name} ${words}`.trimEnd();
 
@@ -119,6 +135,7 @@ export function addLessons(archive: CommandUnknownOpts): void {
   }
   // The help lists commands and their groups in the order of this array.
   (archive.commands as CommandUnknownOpts[]).sort((a, b) => listed.indexOf(a) - listed.indexOf(b));
+  archive.addHelpText("after", `\n${TERMS}`);
   archive.commandsGroup("Help:").helpCommand(
     "help [command]",
     "Show a command's options and example",

@@ -18,7 +18,7 @@ export function requestCommands(
   c.command("stage").description("Bring the data of offline files back").argument("[path...]")
     .option(
       "--files-from <file>",
-      "also the paths in this list, by lines or zero bytes; - is standard input",
+      "read paths from this file, one on each line or ended by NUL; - is standard input",
     )
     .option("-r, --recursive", "take all files below directories")
     .option("-d, --detach", "leave it to the agent, and print the id of the request")

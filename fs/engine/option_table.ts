@@ -312,7 +312,7 @@ export const OPTION_TABLE: readonly OptionRow[] = [
     "evict_timeout_ms",
     "evictTimeoutMs",
     [0, 86400000],
-    "the leader fences a node that others wait for after so long without life, 30 s at the least; 0: never",
+    "the leader fences a node that blocks others and is silent for this long, at least 30 s; 0 means never",
     { live: true },
   ),
   number(

@@ -4,12 +4,22 @@ import assert from "node:assert/strict";
 import { exampleOf, LESSONS } from "../../cli/archive/help.ts";
 import { describeCommands, subcommandsOf } from "../../packaging/manual.ts";
 import { procedureTest } from "../archive/manual/procedure.ts";
+import { adminTest } from "../helpers/admin.ts";
 
 const lessons = new Map(Object.values(LESSONS).flatMap((group) => Object.entries(group)));
 const notRun = new Set(lessons.keys());
 
 const examples = (...names: string[]) =>
   names.map((name) => (notRun.delete(name), exampleOf(name, lessons.get(name)!))).join("\n");
+
+adminTest(
+  "the first steps of scoutfs --help run as they are printed",
+  String.raw`
+  mkdir empty; cd empty; scoutfs --help | sed -n '/^To try/,/^$/s/^  *//p' >../steps
+  said=$(bash -e ../steps)
+  has "$said" 'released 1 file.*equal, with all copies.*restored 1 path.*staged 1 file'
+  released`,
+);
 
 procedureTest(
   "the help's examples take files through the archive",
