@@ -3,8 +3,11 @@
 import { Database } from "./database.ts";
 import type { Spool } from "./env.ts";
 
+const PLAIN = /^[ !#-[\]-~]*$/;
+
 /** Names need not be UTF-8, which SQLite's text must be. Slashes and prefixes stay what they are. */
-export const escaped = (name: string): string => JSON.stringify(name).slice(1, -1);
+export const escaped = (name: string): string =>
+  PLAIN.test(name) ? name : JSON.stringify(name).slice(1, -1);
 export const unescaped = (text: string): string =>
   text.includes("\\") ? JSON.parse(`"${text}"`) : text;
 

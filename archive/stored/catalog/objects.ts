@@ -120,8 +120,10 @@ export async function readCompressed(target: Target, segment: Segment): Promise<
 
 export async function readSegment(target: Target, segment: Segment): Promise<Uint8Array> {
   const { key } = segment, bytes = await readCompressed(target, segment);
+  // Records shrink to about a fifth. In the runtime's small chunks, this takes twice as long.
+  const chunkSize = Math.min(1024 + 8 * bytes.length, 2 << 20);
   try {
-    return zstdDecompressSync(bytes, { maxOutputLength: MAX_OBJECT_BYTES });
+    return zstdDecompressSync(bytes, { maxOutputLength: MAX_OBJECT_BYTES, chunkSize });
   } catch (e) {
     throw damage(target, key, `cannot be decompressed: ${(e as Error).message}`);
   }

@@ -41,18 +41,28 @@ export function readRecords(copies: readonly PointCopy[], nr: number): Promise<R
   });
 }
 
-/** Returns the sound lines, and an error if the segment has others. */
-export function parseRecords(
+/** The sound lines, each parsed when its turn has come. `onDamage` is called for each of the others. */
+export function* linesIn(
   { name, bytes }: RecordSegment,
-): { lines: Line[]; damage: DamageError | null } {
-  const texts = textOfBytes(bytes).split("\n"), lines: Line[] = [];
+  onDamage: (e: DamageError) => void,
+): Generator<Line> {
+  const texts = textOfBytes(bytes).split("\n");
   if (texts.length > 1 && texts.at(-1) === "") texts.pop();
+  let damage: DamageError | undefined;
   for (const text of texts) {
     const record = parseJson(text, isRecord);
-    if (record !== null) lines.push({ text, record });
+    if (record !== null) yield { text, record };
+    else onDamage(damage ??= new DamageError(`${name} has a damaged record`));
   }
-  const isWhole = lines.length === texts.length;
-  return { lines, damage: isWhole ? null : new DamageError(`${name} has a damaged record`) };
+}
+
+/** Returns the sound lines, and an error if the segment has others. */
+export function parseRecords(
+  segment: RecordSegment,
+): { lines: Line[]; damage: DamageError | null } {
+  let damage: DamageError | null = null;
+  const lines = [...linesIn(segment, (e) => damage = e)];
+  return { lines, damage };
 }
 
 export const deletedSegments = ({ census, deleted = 0 }: PointHead): number => census ? 0 : deleted;

@@ -12,13 +12,13 @@ import { unreadable } from "../../base/first_readable.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import {
   deletedSegments,
-  parseRecords,
+  linesIn,
   readDeleted,
   readInodes,
   readRecords,
   type RecordSegment,
 } from "../catalog/reader.ts";
-import type { CatalogIndex, IndexedPoint } from "./catalog_index.ts";
+import type { CatalogIndex, IndexedPoint, IndexState } from "./catalog_index.ts";
 import type { Edition, FoundPoint } from "./heads.ts";
 import { InodeChanges, type Place } from "./inodes.ts";
 import { PackChanges, type RecentGaps } from "./packs.ts";
@@ -139,17 +139,31 @@ class PointApplier {
     for (let nr = begun?.digest === digest ? begun.segments : 0; nr < head.records.length; nr++) {
       await applying.onStep();
       const segment = await this.segments.read(edition, nr);
-      const read = segment instanceof Error ? segment : parseRecords(segment);
-      const failure = read instanceof Error ? read : read.damage;
+      const failure = segment instanceof Error
+        ? segment
+        : this.#applyRecords({ id: head.id, digest, segments: nr + 1 }, segment);
       if (failure !== null && !applying.usesRemains) return failure;
       damage = failure ?? damage;
-      if (read instanceof Error) continue;
-      this.#change({ id: head.id, digest, segments: nr + 1 }, read.lines, (line, inodes, packs) => {
-        const before = inodes.add(line.value.record, index.state.lines + line.nr);
-        if (before !== "same") packs.replace(before, line.value.record);
-      });
     }
     return await this.#applyDeletions(edition).then(() => damage, unreadable);
+  }
+
+  /** Returns the segment's damage. Unless remains are used, that takes the whole transaction back. */
+  #applyRecords(begun: IndexState["begun"], segment: RecordSegment): FsError | null {
+    let damage: FsError | null = null, line = this.index.state.lines;
+    const lines = linesIn(segment, (e) => {
+      damage = e;
+      if (!this.applying.usesRemains) throw e;
+    });
+    try {
+      this.#change(begun, lines, ({ record }, inodes, packs) => {
+        const before = inodes.add(record, line++);
+        if (before !== "same") packs.replace(before, record);
+      });
+    } catch (e) {
+      if (e !== damage) throw e;
+    }
+    return damage;
   }
 
   async #applyDeletions({ copies }: Edition): Promise<void> {
@@ -162,30 +176,34 @@ class PointApplier {
     const begun = index.state.begun ?? { id: head.id, digest: "", segments: 0 };
     for (const batch of batchesOf(ended, BATCH)) {
       await this.applying.onStep();
-      this.#change(begun, batch, ({ value: ino }, inodes, packs) => {
+      this.#change(begun, batch, (ino, inodes, packs) => {
         const before = inodes.end(ino);
         if (before !== null) packs.replace(before, null);
       });
     }
     for (const batch of batchesOf(unrecorded, BATCH)) {
-      this.#change(begun, batch, ({ value: ino }, inodes) => inodes.addWithoutRecord(ino));
+      this.#change(begun, batch, (ino, inodes) => inodes.addWithoutRecord(ino));
     }
   }
 
   #change<T>(
-    begun: CatalogIndex["state"]["begun"],
-    items: readonly T[],
-    apply: (item: { value: T; nr: number }, inodes: InodeChanges, packs: PackChanges) => void,
+    begun: IndexState["begun"],
+    items: Iterable<T>,
+    apply: (item: T, inodes: InodeChanges, packs: PackChanges) => void,
   ): void {
     const { index, before } = this;
     const lastPointAt = before?.eraNr === this.#place.eraNr ? before.time : undefined;
     index.change(() => {
       const inodes = new InodeChanges(index.inodes, this.#place);
       const packs = new PackChanges(index.packs, this.#place, this.#recentGaps, lastPointAt);
-      items.forEach((value, nr) => apply({ value, nr }, inodes, packs));
+      let { lines } = index.state;
+      for (const item of items) {
+        apply(item, inodes, packs);
+        lines++;
+      }
       inodes.save();
       packs.save();
-      return { begun, lines: index.state.lines + items.length, isComplete: false };
+      return { begun, lines, isComplete: false };
     });
   }
 

@@ -111,15 +111,23 @@ const namedOf = ({ name, ino, since, until, kind }: NameRow): Named => (
 const distinct = (links: InodeRecord["links"]): InodeRecord["links"] =>
   links.length < 2 ? links : [...new Map(links.map((link) => [link.join("/"), link])).values()];
 
+function without(all: Links, others: Links): Links {
+  const keys = new Set(others.map((link) => link.join("/")));
+  return all.filter((link) => !keys.has(link.join("/")));
+}
+
+/** The row of a name has the inode's kind, so records of two kinds share no name. */
+function linksOnlyIn(record: InodeRecord | null, other: InodeRecord | null): Links {
+  if (record === null) return [];
+  const links = distinct(record.links);
+  return other !== null && kindOf(other) === kindOf(record) ? without(links, other.links) : links;
+}
+
 /**
  * The names that an inode has lost, less one for each that it has gained: that one was renamed. It is
  * taken to be one with the same name, else one in the same directory, else any.
  */
 function unlinked(before: Links, after: Links): Links {
-  const without = (all: Links, others: Links) => {
-    const keys = new Set(others.map((link) => link.join("/")));
-    return all.filter((link) => !keys.has(link.join("/")));
-  };
   let lost = without(before, after), gained = without(after, before);
   const likenesses: ((link: Links[number]) => unknown)[] = [(l) => l[1], (l) => l[0], () => 0];
   for (const keyOf of likenesses) {
@@ -450,15 +458,7 @@ export class InodeChanges {
 
   #rename(before: InodeRecord | null, after: InodeRecord | null): void {
     const { eraNr: era, nr } = this.place, { names } = this.tables;
-    const keysOf = ({ links }: InodeRecord) => new Set(links.map((link) => link.join("/")));
-    const kept = before !== null && after !== null && kindOf(before) === kindOf(after)
-      ? keysOf(before).intersection(keysOf(after))
-      : null;
-    const changedLinks = (record: InodeRecord | null) => {
-      const links = distinct(record?.links ?? []);
-      return kept ? links.filter((link) => !kept.has(link.join("/"))) : links;
-    };
-    for (const [parent, name] of changedLinks(before)) {
+    for (const [parent, name] of linksOnlyIn(before, after)) {
       const where = "era = ? AND parent = ? AND name = ? AND ino = ? AND until = 0";
       for (const row of names.select(where, era, parent, escaped(name), before!.ino)) {
         if (row.since === nr) names.removeRow(row);
@@ -466,7 +466,7 @@ export class InodeChanges {
         this.#grow(parent, -byteLengthOf(name));
       }
     }
-    for (const [parent, name] of changedLinks(after)) {
+    for (const [parent, name] of linksOnlyIn(after, before)) {
       const { ino } = after!, kind = kindOf(after!);
       names.put({ era, parent, name: escaped(name), ino, since: nr, until: 0, kind });
       this.#grow(parent, byteLengthOf(name));

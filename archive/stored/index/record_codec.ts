@@ -123,8 +123,8 @@ export function encodeRecord(record: InodeRecord): Uint8Array {
   const { mode, uid, gid, size, atime, mtime, ctime, crtime, links } = record;
   if (pool.at > POOL_BYTES - USUAL_BYTES) pool = new Cursor(new Uint8Array(POOL_BYTES));
   const out = pool, start = out.at, version = Number(record.version);
-  const numbers = [size, version, atime[0], mtime[0], ctime[0], crtime[0]];
-  if (numbers.some((n) => Math.abs(n) >= LARGEST)) {
+  const { abs, max } = Math;
+  if (max(size, version, abs(atime[0]), abs(mtime[0]), abs(ctime[0]), abs(crtime[0])) >= LARGEST) {
     out.putNumber(0);
     return withText(start, JSON.stringify(record));
   }
