@@ -70,10 +70,13 @@ function parsed<T>(ino: number, text: string): T {
   throw new NotUnderstoodError(`${what}: it needs a newer scoutfs, or is damaged`);
 }
 
+export const hasFacts = ({ xattrs }: InodeInfo): boolean => xattrs.has(FACTS);
+
 /** Null for an inode that is no record. */
 export function recordOf({ ino, xattrs }: Pick<InodeInfo, "ino" | "xattrs">): PackRecord | null {
-  const facts = xattrs.get(FACTS), copies = new Map<string, Copy>();
+  const facts = xattrs.get(FACTS);
   if (facts === undefined) return null;
+  const copies = new Map<string, Copy>();
   for (const [name, value] of xattrs) {
     if (name.startsWith(COPY)) copies.set(name.slice(COPY.length), parsed(ino, value));
   }

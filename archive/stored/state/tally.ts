@@ -76,6 +76,8 @@ export function tallying(info: InodeInfo, tally: ReadonlyMap<string, string>): I
   return set.length + remove.length === 0 ? null : { ino: info.ino, set, remove };
 }
 
+export const hasTally = ({ xattrs }: Attributes): boolean => [...xattrs.keys()].some(isOfTally);
+
 /** The groups whose totals count the inode now. */
 export function talliedGroups({ xattrs }: Attributes) {
   const groups: (Group & { number: bigint; bytes: number })[] = [];

@@ -14,7 +14,7 @@ import { survivable } from "../../base/errors.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import type { OfflineCursor } from "../../stored/state/home_values.ts";
 import { changeAll, describeReadable } from "../../stored/state/inodes.ts";
-import { PackRecords } from "../../stored/state/pack_records.ts";
+import { hasFacts, PackRecords } from "../../stored/state/pack_records.ts";
 import { START, UNSTAMPED } from "../../stored/state/queues.ts";
 import {
   fingerprintOf,
@@ -26,6 +26,7 @@ import {
 } from "../../stored/state/record_folders.ts";
 import { lacksStamp } from "../../stored/state/origin.ts";
 import { packsInUse, stampForStaging } from "../../stored/state/stamp.ts";
+import { hasTally } from "../../stored/state/tally.ts";
 import { sumOf, Tallier, Tallies } from "../../stored/copies/media.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { changesFrom } from "../../stored/state/changes.ts";
@@ -115,21 +116,25 @@ class Follower {
       // A list from after `last` has the folders of all records that the walk gives.
       if (!knowsFolders) this.tallier = await Tallier.of(archive);
       knowsFolders = true;
-      const offline = infos.filter(isOffline);
-      await this.#change(infos.flatMap(queuing));
+      const packs = new Set<string>(), changes: InodeChange[] = [];
+      for (const info of infos) {
+        const stamp = isOffline(info) ? stampForStaging(info) : null;
+        for (const { pack } of stamp?.pieces ?? []) packs.add(pack);
+        if (stamp === null || UNSTAMPED.has(info)) changes.push(...queuing(info));
+      }
+      await this.#change(changes);
       await this.#tally(infos);
-      await this.#checkRecordsOf(offline);
-      cursor = { ...cursor, next, hasOffline: cursor.hasOffline || offline.length > 0 };
+      await this.#checkRecordsOf(packs);
+      cursor = { ...cursor, next, hasOffline: cursor.hasOffline || infos.some(isOffline) };
       await home.set(KEY, cursor);
     }
   }
 
   /** The cursor passes an offline file only when the loss of its packs' records would be noticed. */
-  async #checkRecordsOf(files: readonly InodeInfo[]): Promise<void> {
+  async #checkRecordsOf(packs: ReadonlySet<string>): Promise<void> {
     const records = new PackRecords(this.archive), troubled = new Map<string, null>();
-    const pieces = files.flatMap((info) => stampForStaging(info)?.pieces ?? []);
     const inos: number[] = [];
-    for (const pack of new Set(pieces.map(({ pack }) => pack))) {
+    for (const pack of packs) {
       const record = await records.get(pack).catch((e) => this.#fail(e));
       if (record === null) troubled.set(folderOf(pack), null);
       else inos.push(record.ino);
@@ -149,7 +154,7 @@ class Follower {
   async #judge(infos: readonly InodeInfo[]) {
     const changes: InodeChange[] = [], packs: string[] = [], added: string[] = [];
     const troubled: string[] = [];
-    for (const info of infos) {
+    for (const info of infos.filter((info) => hasFacts(info) || hasTally(info))) {
       const judged = await this.tallier.judge(info).catch((e) => this.#fail(e));
       if (judged === null) troubled.push(...info.links.map(({ name }) => folderOf(name)));
       if (judged?.change) changes.push(judged.change);
