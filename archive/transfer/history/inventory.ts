@@ -207,7 +207,7 @@ export class Inventory implements Disposable {
    */
   #onlyContents(era: number, record: InodeRecord): Item | null {
     const { packs } = this, piece = onlyPieceOf(record);
-    if (piece === null || !packs.hasAll || this.packed.eras.has(era)) return null;
+    if (piece === null || !packs.hasAll || this.packed.mayHave(era, record.ino)) return null;
     const isSound = packs.get(piece.pack).locations.length > 0 && packs.wasVerified(piece.pack);
     return isSound && packs.editionsOf(piece.pack).length === 1
       ? { record, pieces: [piece] }

@@ -6,6 +6,7 @@
 import { S_IFREG } from "../../../format/linux.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { unreadable } from "../../base/first_readable.ts";
+import { InodeSet } from "../../stored/catalog/inode_set.ts";
 import { type InodeRecord, isRecord, storedTime } from "../../stored/catalog/record.ts";
 import { ColdError, isColdFailure, isObstacle } from "../../base/errors.ts";
 import { ForeignPackError, readListedManifest } from "../../stored/copies/listing.ts";
@@ -88,10 +89,14 @@ export class PackedFiles {
   readonly unrecorded = new Map<string, number>();
   readonly #entries: EntryTables;
   readonly #loaded = new Set<string>();
+  /** The inode numbers of the loaded entries, in any era. */
+  readonly #inodes = new InodeSet();
+  readonly #indexedEras: ReadonlySet<number>;
   #loadedSince = Infinity;
 
   constructor(private readonly tables: Tables, private readonly from: Manifests) {
-    this.eras = new Set(from.indexed.eras());
+    this.#indexedEras = new Set(from.indexed.eras());
+    this.eras = new Set(this.#indexedEras);
     this.#entries = new EntryTables(tables);
     this.#entries.create();
     tables.define(`CREATE TABLE found (ino INTEGER PRIMARY KEY, time INT);
@@ -124,10 +129,19 @@ export class PackedFiles {
     });
   }
 
+  /** False if neither a loaded manifest nor the index has an entry of the inode. */
+  mayHave(era: number, ino: number): boolean {
+    return this.#inodes.has(ino) || this.#looseEntriesOf(era, ino).length > 0;
+  }
+
+  #looseEntriesOf(era: number, ino: number): TimedEntry[] {
+    return this.#indexedEras.has(era) ? this.from.indexed.entriesOf(era, ino) : [];
+  }
+
   /** Adds the inode's loose entries. */
   async loadInode(era: number, ino: number): Promise<void> {
-    const { packs, indexed } = this.from;
-    for (const found of this.eras.has(era) ? indexed.entriesOf(era, ino) : []) {
+    const { packs } = this.from;
+    for (const found of this.#looseEntriesOf(era, ino)) {
       const id = found.entry.piece.pack;
       await packs.locate(id);
       if (packs.get(id).locations.length > 0 && !this.#loaded.has(id)) this.#insert([found]);
@@ -158,7 +172,7 @@ export class PackedFiles {
   /** Newest first. */
   versions(era: number, ino: number): PackedVersion[] {
     const versions = new Map<string, PackedVersion>();
-    const entries = this.eras.has(era) ? this.#entries.entriesOf(era, ino) : [];
+    const entries = this.#inodes.has(ino) ? this.#entries.entriesOf(era, ino) : [];
     for (const { time, entry } of entries.sort((a, b) => a.time - b.time)) {
       const paths = [entry.path, ...entry.links];
       // After a snapshot was put back, one inode number and version can mean two files.
@@ -213,8 +227,10 @@ export class PackedFiles {
       for (const found of entries) {
         const { path, piece: { pack } } = found.entry;
         const message = `pack ${pack} lists a file that cannot be restored: ${path}`;
-        if (isSound(found)) this.#entries.add(found);
-        else this.from.tell({ kind: "damage", path: null, message });
+        if (isSound(found)) {
+          this.#entries.add(found);
+          this.#inodes.add(found.entry.ino);
+        } else this.from.tell({ kind: "damage", path: null, message });
       }
     });
   }

@@ -220,8 +220,8 @@ export class Plan {
   /** Notes that the share's work below it begins. False if it has none there, or has done it. */
   beginTree({ id }: PlannedDirectory, share: number): boolean {
     const sql = `UPDATE plan SET walkedFor = ?1
-      WHERE id = ?2 AND share IN (?1, ${JOINT}) AND walkedFor IS NOT ?1 RETURNING id`;
-    return this.tables.one(sql, share, id) !== undefined;
+      WHERE id = ?2 AND share IN (?1, ${JOINT}) AND walkedFor IS NOT ?1`;
+    return this.tables.changedBy(sql, share, id) > 0;
   }
 
   /** Batches of the directories in `dir` below which a share may have work. */
@@ -230,6 +230,16 @@ export class Plan {
     for (const rows of this.tables.pages<Row>(sql, "id", dir.id, share)) {
       yield rows.map(directoryOf);
     }
+  }
+
+  /**
+   * The directories below `top` that a share has yet to take, among the `count` paths that were added
+   * after `dir`. Paths are mostly added in the order in which they are restored.
+   */
+  directoriesAfter(dir: PlannedDirectory, count: number, top: string, share: number) {
+    const sql = `SELECT * FROM plan WHERE id > ?1 AND id <= ?1 + ?2 AND isDir = 1 AND NOT taken
+      AND share IN (?3, ${JOINT}) AND (?4 = '' OR instr(path, ?4 || '/') = 1) ORDER BY id`;
+    return this.tables.all<Row>(sql, dir.id, count, share, escaped(top)).map(directoryOf);
   }
 
   /** Batches of the share's files with a name in `dir`, without those that were taken before. */

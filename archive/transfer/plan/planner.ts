@@ -370,9 +370,10 @@ class EraPlanner {
     }
     if (this.#isHidden(path, item)) this.#placeLate(path, item, "in the archive");
     if (this.choice.isOnlyCompared) return null;
-    const { plan, tell } = this.planning, lost = lostPathOf(path, item);
+    const { plan, tell } = this.planning;
     const planned = isProvisional && isDirectory(item.record) ? null : item;
     if (plan.add(path, this.era, planned, isProvisional)) return path;
+    const lost = lostPathOf(path, item);
     const isKept = this.path === "" && plan.add(lost, this.era, planned, isProvisional);
     const outcome = isKept ? `goes to ${lost}` : "is left out";
     tell({ kind: "note", path, message: `something newer has taken its place: it ${outcome}` });

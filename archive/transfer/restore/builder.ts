@@ -29,8 +29,15 @@ import { differenceOf, wouldExpose } from "../build/taken_names.ts";
 /** The inode of a directory that was made, or what has its name. */
 type Ensured = number | Exclude<Found, null>;
 
+interface PlacedDirectory extends Place {
+  readonly dir: PlannedDirectory;
+  readonly record: InodeRecord | null;
+}
+
 /** A run ends when it has so many files and directories. */
 const RUN_PATHS = 512;
+/** The directories among so many coming paths are made ahead of their files. */
+const PATHS_AHEAD = 2048;
 
 const placeIn = ({ ino, isNew }: PlannedDirectory, path: string): Place => (
   { path, parent: ino, isInNewDirectory: isNew }
@@ -68,23 +75,28 @@ export class Builder {
     for (const path of [...first, ""]) {
       if (plan.typeAt(path) === "other") await this.#add(plan.takeFileAt(path, share), null);
       else if (plan.beginTree(plan.directoryAt(path), share)) {
-        await this.#tree(await this.#reach(path), share);
+        await this.#tree(await this.#reach(path), path, share);
       }
       await this.#endRun(share);
     }
   }
 
-  async #tree(dir: PlannedDirectory, share: number): Promise<void> {
+  /** `top` is the path at which the walk began. */
+  async #tree(dir: PlannedDirectory, top: string, share: number): Promise<void> {
     const plan = this.#plan;
     for (const files of plan.takeFilesIn(dir, share)) {
       await this.#add(files, dir);
       if (this.#isRunFull) await this.#endRun(share);
     }
     for (const batch of plan.directoriesIn(dir, share)) {
-      await this.#directories(batch.filter(({ isTaken }) => !isTaken), dir);
+      const due = batch.filter(({ isTaken }) => !isTaken);
+      if (due.length > 0) {
+        await this.#directories(due);
+        await this.#directories(plan.directoriesAfter(due[0], PATHS_AHEAD, top, share));
+      }
       for (const below of batch) {
         if (!plan.beginTree(below, share)) continue;
-        await this.#tree(plan.directoryAt(below.path), share);
+        await this.#tree(below.isTaken ? below : plan.directoryAt(below.path), top, share);
         // A user's tree does not wait for the files of the next user.
         if (this.#isRunFull || ownerOf(below) !== ownerOf(dir)) await this.#endRun(share);
       }
@@ -138,11 +150,9 @@ export class Builder {
     const way: PlannedDirectory[] = [];
     let dir = this.#plan.directoryAt(path);
     for (; !dir.isTaken; dir = this.#plan.directoryAt(parentOf(dir.path))) way.push(dir);
-    for (const next of way.toReversed()) {
-      await this.#directories([next], dir);
-      dir = this.#plan.directoryAt(next.path);
-    }
-    return dir;
+    if (way.length === 0) return dir;
+    await this.#directories(way);
+    return this.#plan.directoryAt(path);
   }
 
   async #root(root: PlannedDirectory): Promise<void> {
@@ -194,13 +204,25 @@ export class Builder {
     return true;
   }
 
-  async #directories(all: readonly PlannedDirectory[], parent: PlannedDirectory): Promise<void> {
-    const building = this.#building, dirs: PlannedDirectory[] = [];
-    for (const dir of all) if (!await this.#takeFromJournal(dir, parent.ino)) dirs.push(dir);
-    const ensured = await this.#ensure(
-      dirs.map(({ path, item }) => ({ ...placeIn(parent, path), record: item?.record ?? null })),
-    );
-    for (const [i, dir] of dirs.entries()) {
+  /** Takes those of one depth together. A directory whose parent is not taken by then is left for later. */
+  async #directories(all: readonly PlannedDirectory[]): Promise<void> {
+    const levels = Map.groupBy(all, ({ path }) => namesOf(path).length);
+    for (const [, level] of [...levels].sort((a, b) => a[0] - b[0])) {
+      const placed: PlacedDirectory[] = [];
+      for (const [above, dirs] of Map.groupBy(level, ({ path }) => parentOf(path))) {
+        const parent = this.#plan.directoryAt(above);
+        for (const dir of parent.isTaken ? dirs : []) {
+          if (await this.#takeFromJournal(dir, parent.ino)) continue;
+          placed.push({ dir, record: dir.item?.record ?? null, ...placeIn(parent, dir.path) });
+        }
+      }
+      await this.#take(placed);
+    }
+  }
+
+  async #take(placed: readonly PlacedDirectory[]): Promise<void> {
+    const building = this.#building, ensured = await this.#ensure(placed);
+    for (const [i, { dir }] of placed.entries()) {
       const found = ensured[i], { path, item } = dir;
       if (typeof found === "number") {
         this.#plan.setDirectory(dir, found, item !== null, true);

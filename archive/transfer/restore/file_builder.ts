@@ -50,6 +50,7 @@ export class FileBuilder {
 
   async build(files: readonly PlacedFile[], isRetry = false): Promise<void> {
     const { building } = this, missing: PlacedFile[] = [];
+    building.env.signal.throwIfAborted();
     const owed = new Set(
       files.filter((file) =>
         file.item.pieces !== null && file.places.every((place) => this.#isOwed(file, place))
@@ -148,16 +149,21 @@ export class FileBuilder {
         newFile(linkOf(file.places[0]), file.item, isFinished(file), isNewVolume)
       ),
     );
-    await building.each(files.entries(), ([, file]) => pathOf(file), async ([i, file]) => {
+    const unfinished: [number, PlacedFile][] = [];
+    files.forEach((file, i) => {
+      const ino = made[i];
+      if (typeof ino === "number" && isFinished(file)) {
+        this.#countRestored(file, file.places[0], ino);
+      } else unfinished.push([i, file]);
+    });
+    await building.each(unfinished, ([, file]) => pathOf(file), async ([i, file]) => {
       const { item, places: [first, ...others] } = file;
-      const isInSteps = needsSteps(made[i]);
-      const ino = isInSteps ? await this.#makeInSteps(file) : made[i]!;
+      const ino = needsSteps(made[i]) ? await this.#makeInSteps(file) : made[i]!;
       if (ino instanceof FsError) {
         if (ino.errno !== EEXIST || isRetry) throw ino;
         return void taken.push(file);
       }
       this.#countRestored(file, first, ino);
-      if (!isInSteps && isFinished(file)) return;
       await building.pause();
       await this.#link(ino, file, others);
       await workshop?.finishFile(ino, item.record);

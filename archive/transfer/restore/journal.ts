@@ -11,7 +11,6 @@
  * - Without an entry a path counts as missing, so a lost journal loses no file.
  */
 
-import { createHash } from "node:crypto";
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
 import type { Volume } from "../../../fs/live/volume.ts";
@@ -20,6 +19,7 @@ import type { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { ensureRecordFile, type Home, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
 import { changeOne, describeOne, ensure } from "../../stored/state/inodes.ts";
+import { sha256OfText } from "../../base/text_checksum.ts";
 import type { Item } from "../history/inventory.ts";
 import { contentsKeyOf } from "../history/late_history.ts";
 import type { RestoreRequest } from "../history/results.ts";
@@ -47,7 +47,7 @@ interface Batch {
 
 /** 96 bits. */
 const digestOf = (...values: unknown[]): string =>
-  createHash("sha256").update(JSON.stringify(values)).digest("base64url").slice(0, 16);
+  sha256OfText(JSON.stringify(values)).slice(0, 16);
 
 export const contentsOf = (item: Item): string => digestOf(contentsKeyOf(item));
 

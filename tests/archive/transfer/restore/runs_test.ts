@@ -1,11 +1,13 @@
 /** A restore works in runs of files: what those cost, and failures at each place in one. */
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { EIO } from "../../../../format/errno.ts";
 import { errnoError } from "../../../../fs/io/errors.ts";
 import { runOnce } from "../../../../archive/agent/agent.ts";
 import { UNFINISHED } from "../../../../archive/stored/index/inodes.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
+import { sha256OfText } from "../../../../archive/base/text_checksum.ts";
 import { adopt } from "../../../../archive/transfer/restore/adopt.ts";
 import { Scene } from "./scene.ts";
 
@@ -66,6 +68,59 @@ Deno.test("a restore asks the mount for runs, and the pass after it describes a 
         `${name}: ${few[i][name]}, ${many[i][name]}`,
       );
     }
+  }
+});
+
+Deno.test("the directories of neighbouring trees are made together", async () => {
+  const callsFor = async (length: number) => {
+    const { s, wanted } = await lostVolume(Array.from({ length }, (_, i) => `top/${i}/a/b/file`));
+    const { cost, env } = counting(s);
+    assert.deepEqual(await s.restore({ all: true }, env), []);
+    assert.deepEqual(await s.listing(), wanted);
+    return cost.calls;
+  };
+  // More paths than are looked ahead at once.
+  const more = await callsFor(601) - await callsFor(1);
+  assert.ok(more < 100, `${more} more calls for 1,800 directories`);
+});
+
+Deno.test("a pack that no point knows adds no query for the files of other packs", async () => {
+  const queriesFor = async (hasLatePack: boolean) => {
+    const s = await Scene.begin();
+    for (let i = 0; i < 500; i++) s.put(`dir/${i}`, "early");
+    await s.run();
+    s.put("dir/7", "late");
+    await (hasLatePack ? s.copy() : s.run());
+    s.lose();
+    const env = s.env();
+    let queries = 0;
+    const database = () => {
+      const sqlite = env.spool.database(), prepare = sqlite.prepare.bind(sqlite);
+      sqlite.prepare = (sql) => {
+        const statement = prepare(sql);
+        statement.all = new Proxy(statement.all, {
+          apply: (...call) => (queries++, Reflect.apply(...call)),
+        });
+        return statement;
+      };
+      return sqlite;
+    };
+    assert.deepEqual(
+      await s.restore({ all: true }, { ...env, spool: { ...env.spool, database } }),
+      [],
+    );
+    assert.equal((await s.texts())["dir/7"], "late");
+    assert.ok(queries > 0);
+    return queries;
+  };
+  const more = await queriesFor(true) - await queriesFor(false);
+  assert.ok(more < 50, `${more} more queries`);
+});
+
+Deno.test("the journal's checksums are SHA-256 for texts of any length", () => {
+  for (const length of [0, 55, 64, 4093, 4094, 4096, 20_000]) {
+    const text = "x".repeat(length) + "€";
+    assert.equal(sha256OfText(text), createHash("sha256").update(text).digest("base64url"));
   }
 });
 

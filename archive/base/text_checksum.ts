@@ -1,0 +1,15 @@
+/** SHA-256 of short texts, for which making a hash object of the runtime costs more than hashing. */
+
+import { _SHA256 } from "@noble/hashes/sha2.js";
+
+const FRESH = new _SHA256(), HASH = new _SHA256();
+const SHORT_TEXT = new Uint8Array(4096), SUM = new Uint8Array(32);
+const encoder = new TextEncoder();
+
+/** In base64url. */
+export function sha256OfText(text: string): string {
+  const { read, written } = encoder.encodeInto(text, SHORT_TEXT);
+  const bytes = read === text.length ? SHORT_TEXT.subarray(0, written) : encoder.encode(text);
+  FRESH._cloneInto(HASH).update(bytes).digestInto(SUM);
+  return SUM.toBase64({ alphabet: "base64url", omitPadding: true });
+}
