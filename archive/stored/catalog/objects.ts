@@ -92,8 +92,13 @@ export async function readDocument<T>(
   return value;
 }
 
+/** Records are compressed by about this factor. */
+const SHRINKAGE = 5;
+/** For output of about so many bytes. In the runtime's own small chunks, zstd can take twice as long. */
+const chunkFor = (bytes: number): number => Math.min(1024 + Math.ceil(1.5 * bytes), 2 << 20);
+
 export function encodeSegment(key: string, plain: Uint8Array): [Segment, Uint8Array] {
-  const bytes = zstdCompressSync(plain);
+  const bytes = zstdCompressSync(plain, { chunkSize: chunkFor(plain.length / SHRINKAGE) });
   return [{ key, length: bytes.length, sha256: sha256Of(bytes) }, bytes];
 }
 
@@ -120,8 +125,7 @@ export async function readCompressed(target: Target, segment: Segment): Promise<
 
 export async function readSegment(target: Target, segment: Segment): Promise<Uint8Array> {
   const { key } = segment, bytes = await readCompressed(target, segment);
-  // Records shrink to about a fifth. In the runtime's small chunks, this takes twice as long.
-  const chunkSize = Math.min(1024 + 8 * bytes.length, 2 << 20);
+  const chunkSize = chunkFor(SHRINKAGE * bytes.length);
   try {
     return zstdDecompressSync(bytes, { maxOutputLength: MAX_OBJECT_BYTES, chunkSize });
   } catch (e) {

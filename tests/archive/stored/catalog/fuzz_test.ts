@@ -6,6 +6,8 @@ import { bytesOfText, textOfBytes } from "../../../../format/text.ts";
 import { FsError } from "../../../../fs/io/errors.ts";
 import type { PointHead } from "../../../../archive/stored/catalog/documents.ts";
 import { encodeDocument, encodeSegment } from "../../../../archive/stored/catalog/objects.ts";
+import { KeptIndex } from "../../../../archive/stored/index/open.ts";
+import { findSources } from "../../../../archive/stored/state/sources.ts";
 import { verifyCatalog } from "../../../../archive/stored/points/point.ts";
 import { sha256Of } from "../../../../archive/stored/pack/manifest.ts";
 import { versionsOf } from "../../../../archive/transfer/history/versions.ts";
@@ -119,6 +121,27 @@ Deno.test("nonsense with right sums causes no defect and nothing outside its pla
       assert.match(path, /^(state|restore|restored(\/[\w-]{16})?|packs[/0-9a-f]*)$/);
     }
   }
+});
+
+Deno.test("a damaged last line keeps its segment out of a kept index, and not out of a restore", async () => {
+  const s = await Scene.begin(), { objects } = s.places.a;
+  for (let i = 0; i < 100; i++) s.put(`dir/${i}`, "text");
+  await s.run();
+  const wanted = await s.listing(), [key] = s.keys("catalog/points/");
+  const head: PointHead = documentOf(objects.get(key)!), [segment] = head.records;
+  const text = textOfBytes(zstdDecompressSync(objects.get(segment.key)!));
+  const [forged, bytes] = encodeSegment(segment.key, bytesOfText(`${text}{}\n`));
+  Object.assign(segment, forged);
+  objects.set(segment.key, bytes);
+  objects.set(key, encodeDocument(head));
+  s.lose();
+  const env = s.env(), sources = await findSources(env);
+  using kept = new KeptIndex(env, sources.archive);
+  kept.freeze();
+  kept.discard();
+  await assert.rejects(kept.update(sources), /has a damaged record/);
+  assert.deepEqual([kept.index.state.begun, kept.index.inodes.highestIno(0)], [null, 0]);
+  assert.deepEqual([await s.restore(), await s.listing()], [["damage"], wanted]);
 });
 
 Deno.test("a newer format is refused, and not taken for damage", async () => {
