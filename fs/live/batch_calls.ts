@@ -34,6 +34,7 @@ import { Inode } from "../../format/items.ts";
 import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { MAP_BYTES } from "../../format/writer_maps.ts";
 import { FsError } from "../io/errors.ts";
+import { shortLived } from "../io/short_lived.ts";
 import { addressOf } from "../sys/libc.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 import { findOpenForWriting } from "./open_for_writing.ts";
@@ -175,14 +176,16 @@ async function measure(root: Descriptor, inos: number[]): Promise<(MeasuredInode
 const spareBuffers: Uint8Array[] = [], SPARE_BUFFERS = 16;
 
 async function readRecords(root: Descriptor, inos: number[], flags: number) {
-  const all = inos.map((ino) => ({
-    ino,
-    from: START,
-    chars: 0,
-    allocation: NO_ALLOCATION,
-    info: null as Description | null,
-    error: null as FsError | null,
-  }));
+  const all = inos.map((ino) =>
+    shortLived({
+      ino,
+      from: START,
+      chars: 0,
+      allocation: NO_ALLOCATION,
+      info: null as Description | null,
+      error: null as FsError | null,
+    })
+  );
   let spare = CALL_XATTR_CHARS;
   const keep = (one: typeof all[number], name: string, value: string) => {
     const isOwed = HIDDEN.test(name) || name.startsWith("system.");
@@ -203,7 +206,7 @@ async function readRecords(root: Descriptor, inos: number[], flags: number) {
       one.error = failure("describe", one.ino, out.u32());
       if (one.error !== null) continue;
       // Of several records the first counts: meta_seq must not stand for a change that is missing.
-      const fields = decodeFields(one.ino, out), { links } = one.info ??= fields;
+      const fields = decodeFields(one.ino, out), { links } = one.info ??= shortLived(fields);
       for (let list; (list = out.u32()) !== END;) {
         if (list === LINKS) links.push({ parent: out.u64(), name: out.text() });
         else if (list === XATTRS) keep(one, out.text(), out.text());

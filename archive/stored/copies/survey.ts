@@ -3,6 +3,7 @@
 import { ROOT_INO } from "../../../format/constants.ts";
 import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { shortLived } from "../../../fs/io/short_lived.ts";
 import type { InodeInfo, Link, Volume } from "../../../fs/live/volume.ts";
 import { judge, type Verdict } from "../../base/policy/policy.ts";
 import { type Archive, isInHome } from "../state/home.ts";
@@ -121,7 +122,7 @@ export async function subjectsOf(
     const paths = all.filter((path): path is string => path !== null && !isInHome(path));
     const isExempt = archive.policy.samFlags && (samFlagsOf(info) & NO_COPIES) !== 0n;
     const verdict = all.includes(null) ? null : judge(archive.policy, info, isExempt ? [] : paths);
-    return { info, paths, verdict, stamp: trustedStamp(info) };
+    return shortLived({ info, paths, verdict, stamp: trustedStamp(info) });
   });
   for (const [i, file] of subjects.entries()) {
     if (isUnlinked(file.info)) subjects[i] = await judgeUnlinked(archive, file);
