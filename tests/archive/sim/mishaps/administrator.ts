@@ -183,9 +183,14 @@ export class Administrator {
     const { world } = this, damaged = await this.#restore(world.site.env(), { paths: [path] });
     // As the restore advises: another file's pack may have the same contents.
     if (damaged.includes(path)) await this.#verify(world.site.env());
+    // A restore replaces nothing. If fsck has given the path later contents, these have to make way.
+    const node = world.site.disk.tree().get(path), present = node && world.versions.of(node);
+    const isSuperseded = present?.previous === null && present.time > version.time &&
+      !this.#isBack(path, version);
+    if (isSuperseded) this.claims.deleted(present);
     assert.ok(
       this.#isBack(path, version) ||
-        damaged.includes(path) && await this.#restoreEarlier(path, version),
+        (isSuperseded || damaged.includes(path)) && await this.#restoreEarlier(path, version),
       `${path} has a good copy, and a restore has not brought it back: ${
         world.holdings().describe(version)
       }`,
