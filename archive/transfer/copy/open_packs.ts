@@ -41,6 +41,7 @@ import {
 import {
   currentStamp,
   isChanging,
+  newestStamp,
   replaceableNames,
   type Stamp,
   stamping,
@@ -156,8 +157,12 @@ export class OpenPacks implements AsyncDisposable {
   readonly #storing: StoreJob[] = [];
   #stamping: Job | null = null;
   #batch: PackBatch<ClosedPack> | null = null;
+  /** All of its files are read after this time. */
+  readonly #madeAt: number;
 
-  constructor(private readonly agent: Agent, private readonly tell: Tell) {}
+  constructor(private readonly agent: Agent, private readonly tell: Tell) {
+    this.#madeAt = agent.clock.now();
+  }
 
   /** All files before this are stamped; null once some could not be. */
   get stampedUpTo(): Position | null {
@@ -477,8 +482,8 @@ export class OpenPacks implements AsyncDisposable {
     for (let i = 0; i < files.length; i += STAMP_BATCH) {
       const batch = files.slice(i, i + STAMP_BATCH);
       this.#requireUnreclaimed(batch);
-      const rivals = await rivalStamps(volume, batch);
-      const changes = batch.map((file) => rivals.get(file.outcome.ino) ?? changeOf(file));
+      const overtaken = await changesOfOvertaken(volume, batch, this.#madeAt);
+      const changes = batch.map((file) => overtaken.get(file.outcome.ino) ?? changeOf(file));
       (await volume.change(changes)).forEach((failure, k) => {
         if (failure?.errno === ENOENT) return;
         const { outcome, storedBytes, stamp: { dataSeq, size }, lastUse } = batch[k];
@@ -533,15 +538,26 @@ export class OpenPacks implements AsyncDisposable {
 }
 
 /**
- * Another process may have stamped a version while we copied it. If its checksums are not ours, they stay:
- * the data may have rotted between its reading and ours. Returns the changes for such files, by inode.
+ * The changes, by inode, for files to which something has happened since `readAfter`:
+ * - Another process has stamped the version. If its checksums are not ours, they stay: the data may have
+ *   rotted between its reading and ours.
+ * - A new file was written to. With its first stamp it stops telling its age by itself (ages.ts).
  */
-async function rivalStamps(volume: Volume, files: readonly Packed[]) {
+async function changesOfOvertaken(volume: Volume, files: readonly Packed[], readAfter: number) {
   const firsts = files.filter(({ isFirst }) => isFirst), changes = new Map<number, InodeChange>();
-  const ours = new Map(firsts.map(({ outcome, stamp }) => [outcome.ino, stamp]));
+  const ours = new Map(firsts.map((file) => [file.outcome.ino, file]));
   const keyOf = ({ pieces }: Stamp) => pieces.map(dataKeyOf).join();
   for (const info of await describeReadable(volume, [...ours.keys()])) {
-    const { ino } = info, own = ours.get(ino)!, rival = currentStamp(info);
+    const { ino } = info, file = ours.get(ino)!, own = file.stamp, rival = currentStamp(info);
+    if (info.dataVersion !== own.dataVersion && newestStamp(info.xattrs) === null) {
+      const { set = [], remove = [] } = changeOf(file),
+        note = CHANGED.entry(Math.max(readAfter, file.changedAt));
+      changes.set(ino, {
+        ino,
+        set: [note, ...set],
+        remove: remove.filter((name) => name !== note[0]),
+      });
+    }
     const isSameVersion = rival?.dataVersion === own.dataVersion && rival.dataSeq === own.dataSeq;
     if (!isSameVersion || keyOf(rival) === keyOf(own)) continue;
     // Its packs may lack a target that ours have.
