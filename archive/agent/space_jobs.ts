@@ -9,7 +9,7 @@ import { survey } from "../stored/copies/survey.ts";
 import { hasPins } from "../stored/state/pins.ts";
 import { FOREVER, RELEASABLE } from "../stored/state/queues.ts";
 import type { Agent } from "../transfer/agent.ts";
-import { applyChangedRules } from "../transfer/copy/changed_rules.ts";
+import { scanSteps } from "../transfer/copy/changed_rules.ts";
 import { Member } from "../transfer/nodes/member.ts";
 import { Pressure } from "../transfer/space/pressure.ts";
 import { releasePass } from "../transfer/space/release.ts";
@@ -134,7 +134,7 @@ export const APPLYING_RULES = "applying changed rules";
 
 export const applyingRules = (pressure: Pressure): Job => ({
   name: APPLYING_RULES,
-  run: applyChangedRules,
+  run: scanSteps(),
   // It does not yield to writers, who may be waiting for the very files that the new rules release.
   pace: () => ({
     everyMs: CHORES_MS,

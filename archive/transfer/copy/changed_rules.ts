@@ -129,3 +129,17 @@ export async function applyChangedRules(archive: Archive): Promise<JobResult> {
   );
   return { progress: scan.next === null ? "some" : "more", problems };
 }
+
+/**
+ * `applyChangedRules` for one process. Its first scan may be another's that it only finishes, and the marks
+ * that were left since that one began must not outlast a single pass.
+ */
+export function scanSteps(): (archive: Archive) => Promise<JobResult> {
+  let endedScans = 0;
+  return async (archive) => {
+    const result = await applyChangedRules(archive);
+    const hasEndedFirst = result.progress === "some" && ++endedScans === 1;
+    const hasMore = hasEndedFirst && (await readMarks(archive)).length > 0;
+    return hasMore ? { ...result, progress: "more" } : result;
+  };
+}
