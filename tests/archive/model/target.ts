@@ -37,6 +37,8 @@ export class ModelPlace {
   readonly aged = new Set<string>();
   /** Cold objects that were asked for; true once they can be read. */
   readonly thawed = new Map<string, boolean>();
+  /** The objects of which it has given wrong bytes. */
+  readonly misread = new Set<string>();
 
   /** What `ignore_writes` hides. */
   hidden: ModelPlace | null = null;
@@ -121,7 +123,10 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Remova
       if (place.lacksKey && key.startsWith("packs/")) {
         throw new TargetError(name, "unavailable", "no key fits");
       }
-      if (place.fault === "misreads" && bytes.length > 0) bytes = misread(bytes);
+      if (place.fault === "misreads" && bytes.length > 0) {
+        bytes = misread(bytes);
+        place.misread.add(key);
+      }
       for (let at = 0; at < bytes.length; at += CHUNK) {
         // Not `slice`: that of a Buffer is no copy, and reading would spoil the object.
         const chunk = new Uint8Array(bytes.subarray(at, at + CHUNK));

@@ -121,10 +121,8 @@ export class Life {
   readonly #index: IndexCheck;
   /** Those that were acknowledged since the last calm. */
   readonly #requests: string[] = [];
-  /** Errors of waiters that `#misread` explains. */
+  /** Errors of waiters that a misreading of `b` explains. Nothing tells that from rot. */
   excused = 0;
-  /** The steps in which `b` has given wrong bytes. Nothing tells that from rot. */
-  readonly #misread = new Set<string>();
 
   constructor(seed: number, private readonly tally = newTally()) {
     const site = this.site = new Site(["a", "b"], seed), users = this.#users = new Users(site);
@@ -228,7 +226,7 @@ export class Life {
 
   #isMisread(ino: number): boolean {
     return stampedPieces(this.site.disk.nodes.get(ino)?.xattrs ?? new Map())
-      .some(({ piece }) => this.#misread.has(`b: read ${packKey(piece.pack)}`));
+      .some(({ piece }) => this.site.places.b.misread.has(packKey(piece.pack)));
   }
 
   /** The other storms release too little for readers to meet many large offline files. */
@@ -245,7 +243,6 @@ export class Life {
       step: (what) => {
         this.#checkWaiters();
         this.#disturb();
-        if (site.places.b.fault === "misreads") this.#misread.add(what);
         if (what === "read" && random.oneIn(12) && this.#users.edit()) tally.editsDuringCopies++;
         if (left-- === 0) {
           tally.crashes++;
