@@ -137,10 +137,15 @@ export class Monitor {
     this.raise(subject, cause instanceof SpoolError ? message : `${subject}: ${message}`);
   }
 
-  /** Logged once, however long it lasts and whatever else fails because of it. */
-  raise(subject: string, line: string): void {
+  /**
+   * Logged once, however long it lasts and whatever else fails because of it. `follows` is the subject of
+   * an alert that would explain this one, though in other words.
+   */
+  raise(subject: string, line: string, follows?: string): void {
     if (this.#isLeftOut(subject, line)) return;
-    const isTold = this.alerts.values().some((cause) => line.endsWith(cause));
+    const isTold = this.alerts.entries().some(([other, cause]) =>
+      other === follows || line.endsWith(cause)
+    );
     if (!this.alerts.has(subject) && !isTold) this.log(`error: ${line}`, { alert: subject });
     this.alerts.set(subject, line);
   }

@@ -77,6 +77,7 @@ archiveTest(
   blocked() { refused "$1" archive run --once; fails 1 'cannot release' archive release $MNT/f; }
   mount -o remount,size=1M nas; blocked 'target nas: .*No space left'
   fails 1 'copied 0 files .0.00 B.' archive run --once
+  mkdir $MNT/needs-a-point
   mount -o remount,size=50M,ro nas; blocked 'target nas: .*Read-only'
   mount -o remount,rw nas; mount -t tmpfs empty nas; blocked 'target nas: .*is it mounted'
   refused 'is it mounted' archive status

@@ -398,6 +398,7 @@ class PointWriter {
         this.archive.monitor.raise(
           subjectOf(name),
           `cannot write a restore point: ${survivable(e).message}`,
+          isTargetFailure(e, "unavailable") ? `target ${name}` : undefined,
         );
         this.#names.delete(name);
         this.#chains.delete(name);
