@@ -10,12 +10,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { survivable } from "../../base/errors.ts";
 import { batchesOf, InodeSet } from "../../stored/catalog/inode_set.ts";
 import type { Agent } from "../../transfer/agent.ts";
-import {
-  type Outcome,
-  surveyTrees,
-  type Tell,
-  unreadableOutcome,
-} from "../../stored/copies/survey.ts";
+import { surveyTrees, type Tell, unreadableOutcome } from "../../stored/copies/survey.ts";
 import { ROOT } from "../query/access.ts";
 import { tapesOf } from "../../base/media.ts";
 import type { Listed } from "../../transfer/stage/plan.ts";
@@ -53,18 +48,18 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
   const { monitor, signal } = agent, stager = new Stager(agent);
   const gathered = await gather(agent, ROOT, named(agent, roots), { recursive: true, keepMs: 0 });
   monitor.expected = gathered.offline;
-  const withoutRecord = (refusal: FsError): Staging => {
+  const withoutRecord = (refusal: FsError, tried?: Tried): Staging => {
     if (refusal.errno !== ENOSPC && refusal.errno !== EDQUOT) throw refusal;
     monitor.log(
       `warning: the files are not held, and none is left to the agent: ${refusal.message}`,
     );
-    return unrecorded(agent, stager, roots);
+    return unrecorded(agent, stager, roots, tried);
   };
   const request = await createRequest(agent, gathered).catch(survivable);
   if (request instanceof FsError) return withoutRecord(request);
   /** Takes over if the metadata device fills up meanwhile. */
   let rest: Staging | null = null;
-  const online = new InodeSet(), failed = new InodeSet();
+  const ended = new InodeSet();
   let told: Tell, isDone = false;
   const serving = new Serving(agent, stager, request.record, {
     signal,
@@ -75,32 +70,48 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
     async round(tell) {
       if (rest !== null) return await rest.round(tell);
       const putOff = new InodeSet();
-      const toldAlike = ({ result }: Outcome) =>
-        result === "later" ? putOff : result === "failed" ? failed : online;
       told = (outcome) => {
-        toldAlike(outcome).add(outcome.ino);
+        (outcome.result === "later" ? putOff : ended).add(outcome.ino);
         tell(outcome);
       };
       const result = await serving.run().catch(survivable);
       isDone = result === true;
       if (!(result instanceof FsError)) return;
-      rest = withoutRecord(result);
-      await rest.round((outcome) => {
-        if (!toldAlike(outcome).has(outcome.ino)) tell(outcome);
-      });
+      rest = withoutRecord(result, { ended, putOff });
+      await rest.round(tell);
     },
     end: async () => isDone || rest !== null ? undefined : await request.handOver(),
     [Symbol.asyncDispose]: () => request[Symbol.asyncDispose](),
   };
 }
 
+/** The files that an interrupted round has already reported. The rest of that round leaves them out. */
+interface Tried {
+  readonly ended: InodeSet;
+  readonly putOff: InodeSet;
+}
+
 /** A full metadata device must not keep anybody from the data. */
-function unrecorded(agent: Agent, stager: Stager, roots: readonly number[]): Staging {
-  async function* listed(inos: readonly number[], tell: Tell): AsyncIterable<Listed[]> {
+function unrecorded(
+  agent: Agent,
+  stager: Stager,
+  roots: readonly number[],
+  tried?: Tried,
+): Staging {
+  async function* listed(
+    inos: readonly number[],
+    later: number[],
+    tell: Tell,
+  ): AsyncIterable<Listed[]> {
+    const isNew = ({ ino }: { ino: number }) => !tried?.ended.has(ino) && !tried?.putOff.has(ino);
     for await (const { files, unreadable } of surveyTrees(agent, inos)) {
-      for (const inode of unreadable) tell(unreadableOutcome(inode));
-      yield files.map((file) => ({ file, nr: 0 }));
+      for (const { ino } of [...unreadable, ...files.map(({ info }) => info)]) {
+        if (tried?.putOff.has(ino)) later.push(ino);
+      }
+      for (const inode of unreadable.filter(isNew)) tell(unreadableOutcome(inode));
+      yield files.filter(({ info }) => isNew(info)).map((file) => ({ file, nr: 0 }));
     }
+    tried = undefined;
   }
   return {
     round(tell) {
@@ -113,7 +124,7 @@ function unrecorded(agent: Agent, stager: Stager, roots: readonly number[]): Sta
           if (outcome.result === "later") later.push(outcome.ino);
           tell(outcome);
         },
-      }, listed(inos, tell));
+      }, listed(inos, later, tell));
     },
     async end() {},
     async [Symbol.asyncDispose]() {},

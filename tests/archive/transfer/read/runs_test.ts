@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { TargetError } from "../../../../archive/base/errors.ts";
 import { stageFiles } from "../../../../archive/agent/commands.ts";
 import { RELEASABLE } from "../../../../archive/stored/state/queues.ts";
+import { stagingHere } from "../../../../archive/service/requests/here.ts";
+import { agentOf } from "../../../../archive/transfer/agent.ts";
 import { EIO } from "../../../../format/errno.ts";
 import { errnoError } from "../../../../fs/io/errors.ts";
 import { isMountLost } from "../../../../fs/live/volume.ts";
@@ -152,6 +154,19 @@ Deno.test("`stage` goes on when the metadata device fills up, and tells of each 
     ]);
     for (const file of files) file.reads();
   }
+});
+
+Deno.test("files that were put off before the metadata device filled wait for the next round", async () => {
+  const { rig, files } = await released(["a"], 4 << 20, 3), results: string[] = [];
+  rig.places.a.isCold = true;
+  await using staging = await stagingHere(agentOf(await rig.archive()), [1]);
+  await staging.round(({ result }) => {
+    if (results.push(result) === 3) [rig.disk.isMetaFull, rig.places.a.isCold] = [true, false];
+  });
+  assert.deepEqual(results.splice(0), ["later", "later", "later"]);
+  await staging.round(({ result }) => results.push(result));
+  assert.deepEqual(results, ["done", "done", "done"]);
+  for (const file of files) file.reads();
 });
 
 for (const obstacle of ["a thaw", "a full metadata device"]) {
