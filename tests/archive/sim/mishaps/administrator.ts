@@ -185,9 +185,13 @@ export class Administrator {
     if (damaged.includes(path)) await this.#verify(world.site.env());
     // A restore replaces nothing. If fsck has given the path later contents, these have to make way.
     const node = world.site.disk.tree().get(path), present = node && world.versions.of(node);
-    const isSuperseded = present?.previous === null && present.time > version.time &&
+    const isSuperseded = present !== undefined && world.versions.remadeFrom.has(present) &&
+      present.time > version.time &&
       !this.#isBack(path, version);
-    if (isSuperseded) this.claims.deleted(present);
+    if (isSuperseded) {
+      this.claims.deleted(present);
+      world.count("files of fsck that made way for a restore", path);
+    }
     assert.ok(
       this.#isBack(path, version) ||
         (isSuperseded || damaged.includes(path)) && await this.#restoreEarlier(path, version),
