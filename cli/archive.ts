@@ -139,7 +139,7 @@ function fileCommands(c: Command, perform: Perform): void {
     .argument("<path>", "its counterpart in the volume; nothing is staged")
     .option(
       "--other-storage",
-      "confirm that an original on SMB or sshfs is not the volume's own file",
+      "confirm that an original on SMB or FUSE is not the volume's own file",
     )
     .option(...SERVER)
     .action((original, path, o) => {

@@ -55,7 +55,10 @@ export async function main(args: readonly string[]): Promise<number> {
     printError(usageText());
     return 1;
   }
-  if (first === "help" && rest.length > 0) return main([rest[0] as string, "--help"]);
+  if (first === "help" && rest.length > 0) {
+    // An option could take "--help" as its value, and the command would run.
+    return main([rest[0], ...rest.slice(1).filter((word) => !word.startsWith("-")), "--help"]);
+  }
   if (first === "--help" || first === "-h" || first === "-?" || first === "help") {
     return say("help", [usageText(), FIRST_STEPS]);
   }

@@ -15,7 +15,8 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
     status: [
       "/mnt/vol/project",
       "Without paths it shows the whole archive, which only root may see.\n" +
-      "Exit status without paths: 0 all is well, 1 warning, 2 critical.",
+      "Exit status without paths: 0 all is well, 1 warning, 2 critical. It is also 1\n" +
+      "if the command itself fails, as when the volume is not mounted.",
     ],
     copy: [
       "-r /mnt/vol/project",
@@ -72,9 +73,14 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
     report: ["--output report.html"],
     verify: [
       "/mnt/vol/project",
-      "The exit status is 1 if anything is still bad, or could not be checked.",
+      "The exit status is 1 if anything is still bad or cannot be read, or if there is\n" +
+      "nothing to check. Files that have no copy yet are only counted, so use `compare`\n" +
+      "before you delete an original.",
     ],
-    rehearse: ["--max-files 20", "The exit status is 1 if a target has failed."],
+    rehearse: [
+      "--max-files 20",
+      "The exit status is 1 if a target has failed, or if no target has a file.",
+    ],
   },
   "Going back, and recovering": {
     versions: ["/mnt/vol/project/report"],
@@ -87,7 +93,11 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
       "/media/card/project /mnt/vol/old",
       "Keep the source until `scoutfs archive status` says that it can go.",
     ],
-    export: ["--tar project.tar /mnt/vol/project"],
+    export: [
+      "--tar project.tar /mnt/vol/project",
+      "It reads only the targets, so it can miss new files without a warning. To include\n" +
+      "them, first run `copy` and then `run --once`.",
+    ],
   },
   "Upkeep of the targets": {
     rescan: ["--dry-run"],

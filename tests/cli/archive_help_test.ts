@@ -25,6 +25,7 @@ procedureTest(
   "the help's examples take files through the archive",
   String.raw`
   has "$(scoutfs archive --help)" '^Usage: scoutfs archive .*Every day:.  status .*  restore .*For all users'
+  has "$(scoutfs help archive tape label --target)" '^Usage: scoutfs archive tape label '
   project; mkdir /media/card /mnt/past; cp -a $MNT/project /media/card
   ${examples("init", "copy", "compare", "release", "run", "status")}
   is "$(${examples("find")})" $MNT/project/results.csv
