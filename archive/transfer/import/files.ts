@@ -100,9 +100,15 @@ export class Files {
 
   async #addInodes(files: readonly WantedFile[]): Promise<void> {
     const { making } = this, found = await making.find(files.map(({ link }) => link));
-    const missing: WantedFile[] = [];
+    const missing: WantedFile[] = [], judged = new Set<number>();
     for (const [i, file] of files.entries()) {
-      const due = found[i] === null ? file : await this.#judge(file, found[i]).catch(survivable);
+      let info = found[i];
+      if (info !== null && !(info instanceof FsError)) {
+        // We may just have changed the inode under another name. That must not pass for a user's change.
+        if (judged.has(info.ino)) [info] = await making.find([file.link]);
+        else judged.add(info.ino);
+      }
+      const due = info === null ? file : await this.#judge(file, info).catch(survivable);
       if (due instanceof FsError) making.fail(file.path, due);
       else if (due !== null) missing.push(due);
     }

@@ -37,6 +37,17 @@ Deno.test("after random changes of the source, the last import gives its very tr
   }
 });
 
+Deno.test("a broken hard link whose names both get new modes is no conflict", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir src; cd src; echo x >a; ln a b");
+  await rig.import();
+  await rig.once();
+  rig.sh("cd src; cp -p b c; mv c b; chmod 600 a; chmod 640 b");
+  assert.deepEqual(await rig.import(), []);
+  await rig.stage();
+  assert.deepEqual(rig.listing(), rig.place.listing("src"));
+});
+
 Deno.test("a new owner, mode or attribute is taken over without a new copy", async () => {
   using rig = await copied();
   const ino = rig.ino("in/a");
