@@ -10,7 +10,12 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { survivable } from "../../base/errors.ts";
 import { batchesOf, InodeSet } from "../../stored/catalog/inode_set.ts";
 import type { Agent } from "../../transfer/agent.ts";
-import { surveyTrees, type Tell, unreadableOutcome } from "../../stored/copies/survey.ts";
+import {
+  type Outcome,
+  surveyTrees,
+  type Tell,
+  unreadableOutcome,
+} from "../../stored/copies/survey.ts";
 import { ROOT } from "../query/access.ts";
 import { tapesOf } from "../../base/media.ts";
 import type { Listed } from "../../transfer/stage/plan.ts";
@@ -28,6 +33,8 @@ export interface Staging extends AsyncDisposable {
   /** Leaves the rest to the agents. */
   end(): Promise<void>;
 }
+
+const isOnline = ({ result }: Outcome): boolean => result === "done" || result === "already";
 
 async function* named(agent: Agent, roots: readonly number[]): AsyncIterable<Named[]> {
   for (const inos of batchesOf(roots, BATCH)) {
@@ -59,7 +66,7 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
   if (request instanceof FsError) return withoutRecord(request);
   /** Takes over if the metadata device fills up meanwhile. */
   let rest: Staging | null = null;
-  const ended = new InodeSet();
+  const online = new InodeSet(), failed = new InodeSet();
   let told: Tell, isDone = false;
   const serving = new Serving(agent, stager, request.record, {
     signal,
@@ -71,13 +78,15 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
       if (rest !== null) return await rest.round(tell);
       const putOff = new InodeSet();
       told = (outcome) => {
-        (outcome.result === "later" ? putOff : ended).add(outcome.ino);
+        (outcome.result === "later" ? putOff : isOnline(outcome) ? online : failed).add(
+          outcome.ino,
+        );
         tell(outcome);
       };
       const result = await serving.run().catch(survivable);
       isDone = result === true;
       if (!(result instanceof FsError)) return;
-      rest = withoutRecord(result, { ended, putOff });
+      rest = withoutRecord(result, { online, failed, putOff });
       await rest.round(tell);
     },
     end: async () => isDone || rest !== null ? undefined : await request.handOver(),
@@ -85,9 +94,12 @@ export async function stagingHere(agent: Agent, roots: readonly number[]): Promi
   };
 }
 
-/** The files that an interrupted round has already reported. The rest of that round leaves them out. */
+/** The files that an interrupted round has already reported. */
 interface Tried {
-  readonly ended: InodeSet;
+  /** These may have been released since. They are tried again, but a second success is not reported. */
+  readonly online: InodeSet;
+  /** The rest of that round leaves out these two sets. */
+  readonly failed: InodeSet;
   readonly putOff: InodeSet;
 }
 
@@ -98,12 +110,13 @@ function unrecorded(
   roots: readonly number[],
   tried?: Tried,
 ): Staging {
+  const reported = tried?.online;
   async function* listed(
     inos: readonly number[],
     later: number[],
     tell: Tell,
   ): AsyncIterable<Listed[]> {
-    const isNew = ({ ino }: { ino: number }) => !tried?.ended.has(ino) && !tried?.putOff.has(ino);
+    const isNew = ({ ino }: { ino: number }) => !tried?.failed.has(ino) && !tried?.putOff.has(ino);
     for await (const { files, unreadable } of surveyTrees(agent, inos)) {
       for (const { ino } of [...unreadable, ...files.map(({ info }) => info)]) {
         if (tried?.putOff.has(ino)) later.push(ino);
@@ -122,7 +135,7 @@ function unrecorded(
         onUnreadable: (_, failure) => tell(failure),
         onOutcome(_, outcome) {
           if (outcome.result === "later") later.push(outcome.ino);
-          tell(outcome);
+          if (!isOnline(outcome) || !reported?.has(outcome.ino)) tell(outcome);
         },
       }, listed(inos, later, tell));
     },

@@ -169,6 +169,30 @@ Deno.test("files that were put off before the metadata device filled wait for th
   for (const file of files) file.reads();
 });
 
+for (const isAway of [false, true]) {
+  const outcome = isAway ? "is reported if its target is away" : "comes back, and counts once";
+  Deno.test(`a staged file that is released as the metadata device fills ${outcome}`, async () => {
+    const { rig, files } = await released(["a"], 4 << 20, 3), archive = await rig.archive();
+    const { volume } = archive, results: string[] = [];
+    const change: typeof volume.change = async (changes) => {
+      if (results.length === 3 && !rig.disk.isMetaFull) {
+        assert.match(await rig.release({ force: true }, [files[0].ino]), /done/);
+        rig.disk.isMetaFull = true;
+        if (isAway) rig.places.a.fault = "away";
+      }
+      return await volume.change(changes);
+    };
+    await using staging = await stagingHere(
+      agentOf({ ...archive, volume: { ...volume, change } }),
+      [1],
+    );
+    await staging.round(({ result }) => results.push(result));
+    assert.ok(rig.disk.isMetaFull);
+    assert.deepEqual(results, ["done", "done", "done", ...isAway ? ["later"] : []]);
+    if (!isAway) files.forEach((file) => file.reads());
+  });
+}
+
 for (const obstacle of ["a thaw", "a full metadata device"]) {
   Deno.test(`an inode that cannot be read in its turn fails, beside ${obstacle}`, async () => {
     const { rig, files: [bad] } = await released(["a"], 4 << 20, 3), archive = await rig.archive();
