@@ -4,6 +4,7 @@ import { parseDuration } from "../../archive/base/policy/units.ts";
 import {
   type AskedPath,
   isOver,
+  isUnchecked,
   type RequestedFile,
   type RequestStatus,
 } from "../../archive/service/requests/api.ts";
@@ -190,7 +191,9 @@ async function stageNow(
   outcomes: Outcomes,
 ): Promise<void> {
   await follow(report, requests, id);
+  let unchecked = 0;
   for await (const file of patiently.files(id)) {
+    if (isUnchecked(file)) unchecked++;
     const { path, ino, bytes, wasOnline } = file;
     const { state, reason } = keepMs > 0 ? presentState(file) : file;
     if (state === "cancelled" && wasOnline) continue;
@@ -198,6 +201,7 @@ async function stageNow(
     outcomes.add({ ino, path, bytes, result, reason: state === "online" ? null : reason ?? state });
   }
   if (keepMs === 0) await patiently.forget(id);
+  else warnOfUnchecked(report, unchecked);
 }
 
 /** Shows the progress of a request until it is over. */
@@ -245,10 +249,19 @@ export async function showRequests(
 export async function wait(report: Report, id: string, options: ServerOption): Promise<void> {
   await using connection = await reach(report, options);
   await follow(report, connection.requests, id);
-  const { status, shortfall } = await readinessOf(patient(connection.requests), id);
+  const { status, shortfall, unchecked } = await readinessOf(patient(connection.requests), id);
   report.result(requestJson(status), ...requestLines(status));
   warnOfSkipped(report, status);
+  warnOfUnchecked(report, unchecked);
   if (shortfall !== null) report.problem(shortfall);
+}
+
+function warnOfUnchecked(report: Report, files: number): void {
+  if (files === 0) return;
+  report.note(
+    `warning: staged files were not found by their paths, and may be offline or removed (${files}): ` +
+      "upgrade the agent or server, since version 0.3 does not check them",
+  );
 }
 
 /** A job may well read the files behind them. */

@@ -30,6 +30,7 @@ import { E2BIG, EAGAIN, ECONNRESET, EINVAL, EIO, strerror } from "../../../forma
 import { FsError } from "../../../fs/io/errors.ts";
 import { pause } from "../../../fs/sys/pause.ts";
 import type { Connection } from "./connection.ts";
+import { type FoundFile, rechecked } from "./recheck.ts";
 
 const RETRY_MS = 1000, BUSY_TRIES = 60;
 /** A request for a large tree is answered when all of it is listed. */
@@ -96,7 +97,14 @@ export class RemoteArchive implements Requests {
   }
 
   files(id: string): AsyncIterable<RequestedFile> {
-    return this.#items("GET", `${OWN}/requests/${segmentOf(id)}/files`);
+    const files = this.#items<RequestedFile>("GET", `${OWN}/requests/${segmentOf(id)}/files`);
+    return rechecked(files, (paths) => this.#lookUp(paths));
+  }
+
+  async *#lookUp(paths: readonly string[]): AsyncIterable<FoundFile> {
+    for await (const file of this.states(paths)) {
+      if ("ino" in file) yield { ino: file.ino, isOnline: file.data === "online" };
+    }
   }
 
   async cancel(id: string, paths?: readonly string[]): Promise<void> {

@@ -18,6 +18,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { runtimeDir } from "../../../fs/sys/host_dirs.ts";
 import { mountAt, type MountEntry } from "../../../fs/sys/mount_table.ts";
 import { pause } from "../../../fs/sys/pause.ts";
+import { lookUpInMount, rechecked } from "../client/recheck.ts";
 import { answersTo, connection, type Failure, sendLine } from "./socket_client.ts";
 
 export type Call =
@@ -82,7 +83,8 @@ export class AgentRequests implements Requests {
   }
 
   files(id: string): AsyncIterable<RequestedFile> {
-    return this.#items({ call: "files", id });
+    const files = this.#items<RequestedFile>({ call: "files", id });
+    return rechecked(files, (paths) => lookUpInMount(this.mountPoint, paths));
   }
 
   async cancel(id: string, paths?: readonly string[]): Promise<void> {

@@ -40,6 +40,8 @@ export interface RequestedFile {
   readonly wasOnline: boolean;
   /** In a request that is done: why a file that had arrived is not online any more. */
   readonly missing?: "released" | "removed" | "unreadable";
+  /** Of an `online` file: `missing` is set if it applies. Agents and servers of 0.3 set neither field. */
+  readonly isChecked?: true;
 }
 
 export interface RequestStatus {
@@ -94,6 +96,9 @@ export interface Requests {
   /** Cancels it, and drops it from the list. */
   forget(id: string): Promise<void>;
 }
+
+export const isUnchecked = ({ state, isChecked }: RequestedFile): boolean =>
+  state === "online" && !isChecked;
 
 export const isOver = ({ state }: RequestStatus): boolean =>
   state !== "queued" && state !== "staging";

@@ -20,6 +20,8 @@ export interface Readiness {
   readonly status: RequestStatus;
   /** Null if the job can begin. */
   readonly shortfall: string | null;
+  /** How many files count as online only because an agent or server of 0.3 has recorded their arrival. */
+  readonly unchecked: number;
 }
 
 function recordedShortfall({ id, state, asked, failed, keepMs }: RequestStatus): string | null {
@@ -32,8 +34,10 @@ function recordedShortfall({ id, state, asked, failed, keepMs }: RequestStatus):
 
 export async function readinessOf(requests: Requests, id: string): Promise<Readiness> {
   const online = { files: 0, bytes: 0 }, gone = { files: 0, bytes: 0 }, named = [];
-  for await (const { path, bytes, state, missing } of requests.files(id)) {
+  let unchecked = 0;
+  for await (const { path, bytes, state, missing, isChecked } of requests.files(id)) {
     if (state !== "online") continue;
+    if (!isChecked) unchecked++;
     const amount = missing ? gone : online;
     amount.files++;
     amount.bytes += bytes;
@@ -55,5 +59,5 @@ export async function readinessOf(requests: Requests, id: string): Promise<Readi
   if (online.files !== asked.files) {
     shortfall ??= `${asked.files - online.files} of ${asked.files} files were cancelled or removed`;
   }
-  return { status, shortfall };
+  return { status, shortfall, unchecked };
 }

@@ -139,7 +139,10 @@ export class VolumeRequests implements Requests {
     const record = await this.#find(id);
     for await (const part of partsOf(this.archive, record)) {
       const files = await this.#filesOf(record, part);
-      yield* record.progress?.completedAt ? await this.#markMissing(record, files) : files;
+      const marked = record.progress?.completedAt ? await this.#markMissing(record, files) : files;
+      for (const file of marked) {
+        yield file.state === "online" ? { ...file, isChecked: true } : file;
+      }
     }
   }
 
