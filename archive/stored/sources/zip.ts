@@ -58,7 +58,7 @@ class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
     return Object.assign(new FileReader(file), { size: (await file.stat()).size });
   }
 
-  private constructor(private readonly file: LiveFile) {
+  private constructor(readonly file: LiveFile) {
     super(file);
   }
 
@@ -113,6 +113,7 @@ export class ZipFile implements Packed {
     using tables = new Tables(spool), phase = monitor.begin(`reading ${this.name}`, "member");
     tables.define("CREATE TABLE spans(start, end)");
     const reader = new zip.ZipReader(file, OPTIONS), limit = limitOf(this.options, file.size);
+    const { ctime: zipCtime } = await file.file.stat();
     let unpacked = 0;
     for await (const entry of this.#entriesOf(reader)) {
       signal.throwIfAborted();
@@ -129,13 +130,14 @@ export class ZipFile implements Packed {
         continue;
       }
       if (hasCodePage(entry)) this.notChecked.add("code_page");
+      const unpackedAfter = unpacked + size;
       const chunks = async function* () {
-        if (unpacked + size > limit) throw overLimit(name, limit);
-        unpacked += size;
+        if (unpackedAfter > limit) throw overLimit(name, limit);
+        unpacked = unpackedAfter;
         yield* dataOf(entry, file);
       };
-      const contents = `${size} ${entry.crc32}`;
-      yield { fields, at, size, contents, ranges: [{ offset: 0, length: size }], chunks };
+      const contents = `${size} ${entry.crc32}`, ranges = [{ offset: 0, length: size }];
+      yield { fields: { ...fields, zipCtime }, at, size, contents, ranges, chunks };
     }
     const problem = await this.#whatIsUnlisted(file, reader, tables);
     if (problem !== null) yield { where: this.name, problem };

@@ -17,7 +17,13 @@ import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { differenceOf } from "../build/taken_names.ts";
 import { Imports } from "../../stored/state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../../stored/state/inodes.ts";
-import { importTag, type Origin, originOf, overwrittenTag } from "../../stored/state/origin.ts";
+import {
+  importTag,
+  madeTag,
+  type Origin,
+  originOf,
+  overwrittenTag,
+} from "../../stored/state/origin.ts";
 import { trustedStamp } from "../../stored/state/stamp.ts";
 import {
   type Baseline,
@@ -25,6 +31,7 @@ import {
   changesOf,
   hasAccessOf,
   hasSide,
+  haveSameTypeAndSize,
   isAsImported,
   mayBeRewritten,
   merged,
@@ -162,8 +169,11 @@ export class Files {
     if (base === null || isDirectory(found)) {
       return await this.#judgeUnknown(file, found, isFurther);
     }
+    const { contents, revision } = await this.#isSameZipMember(file, found, base)
+      ? file.baseline
+      : base;
     const changes = changesOf(
-      base,
+      { ...base, contents, revision },
       found,
       file.baseline,
       await this.#isRewritten(file, found, base),
@@ -226,6 +236,27 @@ export class Files {
     if (origin === null || own !== null && haveSameContents(own, origin)) return false;
     if (changesOf(base, found, base).contents !== "none") return undefined;
     return !await this.#hasContents(found, origin);
+  }
+
+  /**
+   * Whether version 0.3 made the inode from this member of a zip file, although the baselines differ. That
+   * version converted the zip file to a tar stream, which has other offsets and can have coarser mtimes.
+   */
+  async #isSameZipMember(file: WantedFile, found: InodeInfo, base: Baseline): Promise<boolean> {
+    const { baseline, origin, data, zipCtime } = file;
+    const isOfLaterVersion = found.xattrs.has(madeTag(this.making.nr)) || base.isCompared;
+    if (zipCtime === undefined || isOfLaterVersion) return false;
+    if (`${base.revision}` === `${baseline.revision}` || !haveSameTypeAndSize(base, baseline)) {
+      return false;
+    }
+    const isWritten = origin === null
+      ? isFile(found) && found.size > 0
+      : base.version !== `${found.dataVersion}`;
+    // The imported contents are gone, but a zip file that is older than the inode has nothing new.
+    if (isWritten) return zipCtime.sec < found.crtime.sec;
+    // Version 0.3 may have unpacked the member wrongly, so even an unchanged zip file is compared.
+    return base.contents === baseline.contents &&
+      (origin === null || await this.#hasContents(found, origin, data));
   }
 
   async #hasContents(

@@ -47,7 +47,7 @@ export interface ImportCounts {
 }
 
 export interface WantedFile
-  extends Pick<SourceEntry, "inode" | "data" | "isSuperseded" | "isDoubtful"> {
+  extends Pick<SourceEntry, "inode" | "data" | "isSuperseded" | "isDoubtful" | "zipCtime"> {
   /** From the volume's root. */
   readonly path: string;
   readonly link: Link;
