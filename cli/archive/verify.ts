@@ -76,9 +76,10 @@ async function verifyCopies(
 ): Promise<void> {
   const tellFile = (finding: FileFinding) => printFile(report, env, finding);
   const counts = new Map([["good", 0]]), lastReasons = new Map<string, string | null>();
-  let sizeOnly = 0, ofPacks = 0, uncopied = 0;
+  let sizeOnly = 0, ofPacks = 0, uncopied = 0, excluded = 0;
+  const onUncopied = (isCopyWanted: boolean) => isCopyWanted ? uncopied++ : excluded++;
   report.showProgress("verified");
-  await verify(archive, { ...options, tellFile, onUncopied: () => uncopied++ }, (finding) => {
+  await verify(archive, { ...options, tellFile, onUncopied }, (finding) => {
     const { pack, target, result, reason } = finding;
     const line = `${pack === "catalog" ? pack : `pack ${pack}`} on ${target}: ${result}: ${reason}`;
     if (pack !== "catalog") ofPacks++;
@@ -93,6 +94,10 @@ async function verifyCopies(
   });
   if (sizeOnly > 0) report.note(`copies that have become cold, checked by size only: ${sizeOnly}`);
   if (uncopied > 0) report.note(`files that have no copy yet, and were not checked: ${uncopied}`);
+  // A scheduled run over the whole archive would report the same scratch files every time.
+  if (excluded > 0 && options.roots !== undefined) {
+    report.note(`files that no rule copies, and that were not checked: ${excluded}`);
+  }
   report.result(null, `copies: ${countsText(counts)}`);
   // The archive of a volume without data consists of its catalog.
   const isOnlyCatalog = uncopied === 0 && counts.values().some(Boolean);

@@ -35,7 +35,7 @@ export interface VerifyOptions {
   /** Gets the files that had lost their stamp, or whose pack is on no target. */
   readonly tellFile?: (finding: FileFinding) => void;
   /** Called for each file whose present data has no copy, and so is not checked. */
-  readonly onUncopied?: () => void;
+  readonly onUncopied?: (isCopyWanted: boolean) => void;
 }
 
 /** Mentions the packs that files name, and gives files back the stamps and tags that they lost. */
@@ -53,7 +53,7 @@ async function scanFiles(inventory: PackInventory, options: VerifyOptions): Prom
     if (!dryRun && online.length > 0) await requeue(agent, { files: online, above });
     for (const inode of unreadable) tellFile(unreadableFinding(inode));
     for (const { info, stamp, verdict } of files) {
-      if (stamp === null && info.size > 0 && verdict?.copies.length !== 0) options.onUncopied?.();
+      if (stamp === null && info.size > 0) options.onUncopied?.(verdict?.copies.length !== 0);
       const pieces = newestStamp(info.xattrs)?.pieces ?? [];
       for (const { pack } of pieces) inventory.mention(pack);
       if (pieces.some(({ pack }) => !info.xattrs.has(packTag(pack)))) untagged.push(info.ino);

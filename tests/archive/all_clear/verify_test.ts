@@ -21,3 +21,17 @@ adminTest(
 `,
   { seconds: 400 },
 );
+
+adminTest(
+  "verify PATH and export report the files that have no copy",
+  String.raw`
+  . '${new URL("../../cli/archive.sh", import.meta.url).pathname}'
+  configure nas; printf '[[rule]]\npath = "scratch"\ncopies = []\n[[rule]]\ncopies = ["nas"]\n' >>"$TOML"
+  archive init; echo data | tee $MNT/{old,scratch}; archive run --once; echo data >$MNT/new
+  for name in new scratch; do fails 1 'nothing was verified' archive verify $MNT/$name; done
+  fails 0 'no rule copies.*: 1' archive verify $MNT/{old,scratch}
+  fails 1 'scratch: not exported: it has no copy' archive export --to all
+  fails 1 new archive export --to one new
+  down
+`,
+);
