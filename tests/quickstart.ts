@@ -17,10 +17,15 @@ function fail(message: string): never {
   Deno.exit(1);
 }
 
-/** Runs a program and returns what it printed. */
-function run(command: string, args: string[], shown = `${command} ${args.join(" ")}`): string {
+/** Runs a program and returns what it printed. Ctrl-C lets it finish, so that no mount is half made. */
+async function run(
+  command: string,
+  args: string[],
+  shown = `${command} ${args.join(" ")}`,
+): Promise<string> {
+  interruption.signal.throwIfAborted();
   console.log(`$ ${shown.trimEnd()}`);
-  const done = new Deno.Command(command, { args, cwd: dir }).outputSync();
+  const done = await new Deno.Command("setsid", { args: [command, ...args], cwd: dir }).output();
   const out = new TextDecoder().decode(done.stdout);
   if (!done.success) {
     throw new Error(`${shown}: ${new TextDecoder().decode(done.stderr).trim()}`);
@@ -28,7 +33,7 @@ function run(command: string, args: string[], shown = `${command} ${args.join(" 
   return out;
 }
 
-function scoutfs(...args: string[]): string {
+function scoutfs(...args: string[]): Promise<string> {
   return run(Deno.execPath(), ["run", "-A", SCOUTFS, ...args], `scoutfs ${args.join(" ")}`);
 }
 
@@ -39,6 +44,13 @@ interface Entry {
 
 if (Deno.uid() !== 0) fail("mounting needs root");
 ensurePackages(MOUNT_PACKAGES);
+const interruption = new AbortController();
+for (const [name, nr] of [["SIGHUP", 1], ["SIGINT", 2], ["SIGTERM", 15]] as const) {
+  Deno.addSignalListener(name, () => {
+    Deno.exitCode = 128 + nr;
+    interruption.abort(new Error(`interrupted by ${name}`));
+  });
+}
 const start = performance.now();
 const dir = Deno.realPathSync(Deno.makeTempDirSync({ prefix: "scoutfs-quickstart-" }));
 const mnt = `${dir}/mnt`;
@@ -46,9 +58,12 @@ Deno.mkdirSync(mnt);
 const mounted = () => Deno.readTextFileSync("/proc/self/mountinfo").includes(` ${mnt} `);
 
 /** Walks the index of metadata changes and says what each entry is, and what moved since last. */
-function walk(names: Map<number, string>, before: Map<number, number>): Map<number, number> {
-  run("sync", []);
-  const walked = scoutfs("walk-inodes", "--json", "-p", "mnt", "meta_seq", "0", "--", "-1");
+async function walk(
+  names: Map<number, string>,
+  before: Map<number, number>,
+): Promise<Map<number, number>> {
+  await run("sync", []);
+  const walked = await scoutfs("walk-inodes", "--json", "-p", "mnt", "meta_seq", "0", "--", "-1");
   const entries: Entry[] = walked.trim().split("\n").map((line) => JSON.parse(line));
   for (const { ino, major } of entries) {
     const name = names.get(ino) ?? `inode ${ino}`;
@@ -64,15 +79,17 @@ function walk(names: Map<number, string>, before: Map<number, number>): Map<numb
 }
 
 const show = (text: string): void => console.log(text.trimEnd().replace(/^/gm, "  "));
-const archive = (line: string): void =>
-  show(scoutfs("archive", ...line.split(" "), "-c", "archive.toml"));
+const archive = async (line: string): Promise<void> =>
+  show(await scoutfs("archive", ...line.split(" "), "-c", "archive.toml"));
 
 /** Runs a script while an agent does, and shows what it printed. */
 async function withAgent(script: string, expected: string): Promise<void> {
   const words = ["archive", "run", "-c", "archive.toml"];
   console.log(`$ scoutfs ${words.join(" ")} &\n$ ${script}`);
   const args = ["run", "-A", SCOUTFS, ...words];
-  await using agent = new Deno.Command(Deno.execPath(), { args, cwd: dir, stderr: "piped" })
+  const { signal } = interruption;
+  signal.throwIfAborted();
+  await using agent = new Deno.Command(Deno.execPath(), { args, cwd: dir, stderr: "piped", signal })
     .spawn();
   const started = Promise.withResolvers<void>();
   const log = (async () => {
@@ -83,12 +100,14 @@ async function withAgent(script: string, expected: string): Promise<void> {
     return text;
   })();
   await Promise.race([started.promise, log]);
-  await using shell = new Deno.Command("sh", {
-    args: ["-c", `exec 2>&1; ${script}`],
+  // `timeout` passes a signal on to the script's programs, which would wait for the agent forever.
+  await using shell = new Deno.Command("timeout", {
+    args: ["0", "sh", "-c", `exec 2>&1; ${script}`],
     cwd: dir,
     stdout: "piped",
   }).spawn();
   const text = await Promise.race([new Response(shell.stdout).text(), log]);
+  signal.throwIfAborted();
   if (text !== expected) throw new Error(`${script}: ${text}`);
   show(text);
   console.log("$ kill %1");
@@ -99,29 +118,29 @@ const readBack = () => withAgent("cat mnt/report", `${REPORT}\n`);
 async function overfill(): Promise<void> {
   console.log(`# Twice as much is written as the device of ${DEVICE_MIB} MiB holds, and read back`);
   const make = `head -c ${FILE_MIB}M /dev/urandom > noise`;
-  run("sh", ["-c", make], make);
+  await run("sh", ["-c", make], make);
   const each = `for i in $(seq ${2 * DEVICE_MIB / FILE_MIB}); do`;
   const script = `${each} cp noise mnt/$i; done; ${each} cmp noise mnt/$i; done; echo all equal`;
   await withAgent(script, "all equal\n");
-  archive("du mnt");
+  await archive("du mnt");
   console.log();
 }
 
 async function archiveCycle(): Promise<void> {
   console.log("\n# The archive: a file is written and copied");
-  archive("init --mount mnt --directory copies --spool spool");
+  await archive("init --mount mnt --directory copies --spool spool");
   const write = `echo '${REPORT}' > mnt/report`;
-  run("sh", ["-c", write], write);
-  archive("copy -r mnt");
+  await run("sh", ["-c", write], write);
+  await archive("copy -r mnt");
   console.log("\n# released: its blocks are free");
-  archive("release mnt/report");
-  archive("status mnt/report");
+  await archive("release mnt/report");
+  await archive("status mnt/report");
   console.log("\n# read back: the agent stages it for whoever reads");
   await readBack();
   console.log("\n# recorded in the catalog, deleted and undeleted");
-  archive("run --once");
-  run("rm", ["mnt/report"]);
-  archive("restore mnt/report");
+  await archive("run --once");
+  await run("rm", ["mnt/report"]);
+  await archive("restore mnt/report");
   await readBack();
   console.log();
 }
@@ -134,7 +153,7 @@ async function untilClean(): Promise<void> {
   for (let tries = 0; tries < 600; tries++) {
     const lock = new Deno.Command("flock", { args: ["-n", `${dir}/meta.img`, "true"] });
     if (lock.outputSync().success) {
-      const left = scoutfs("print", "-S", "meta.img");
+      const left = await scoutfs("print", "-S", "meta.img");
       if (/mounted_clients: blkno 0 /.test(left)) return;
       throw new Error("the volume was not left clean");
     }
@@ -145,7 +164,7 @@ async function untilClean(): Promise<void> {
 
 try {
   console.log(
-    scoutfs(
+    await scoutfs(
       "mkfs",
       "-Q",
       `0,127.0.0.1,${PORT}`,
@@ -155,29 +174,30 @@ try {
       "data.img",
     ),
   );
-  scoutfs("mount", "-o", "metadev_path=meta.img,quorum_slot_nr=0", "data.img", "mnt");
+  await scoutfs("mount", "-o", "metadev_path=meta.img,quorum_slot_nr=0", "data.img", "mnt");
   const names = new Map([[1, "the root directory"]]);
-  const touch = (name: string) => {
-    run("touch", [`mnt/${name}`]);
+  const touch = async (name: string) => {
+    await run("touch", [`mnt/${name}`]);
     names.set(Deno.lstatSync(`${mnt}/${name}`).ino!, `'${name}'`);
   };
-  let seen = walk(names, new Map());
-  touch("one");
-  seen = walk(names, seen);
-  touch("two");
-  seen = walk(names, seen);
-  touch("one");
-  walk(names, seen);
+  let seen = await walk(names, new Map());
+  await touch("one");
+  seen = await walk(names, seen);
+  await touch("two");
+  seen = await walk(names, seen);
+  await touch("one");
+  await walk(names, seen);
   await archiveCycle();
   await overfill();
-  run("umount", ["mnt"]);
+  await run("umount", ["mnt"]);
   if (mounted()) throw new Error(`${mnt} is still mounted`);
   await untilClean();
   console.log("unmounted; the volume is clean");
+  console.log(`done in ${((performance.now() - start) / 1000).toFixed(1)} s`);
 } catch (e) {
   if (mounted()) new Deno.Command("umount", { args: ["-l", mnt] }).outputSync();
-  fail(e instanceof Error ? e.message : String(e));
+  console.error(`quick start: ${e instanceof Error ? e.message : e}`);
+  Deno.exitCode ||= 1;
 } finally {
   Deno.removeSync(dir, { recursive: true });
 }
-console.log(`done in ${((performance.now() - start) / 1000).toFixed(1)} s`);
