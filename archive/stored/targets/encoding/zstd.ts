@@ -9,15 +9,16 @@
  */
 
 import { Buffer } from "node:buffer";
-import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import { crc32 } from "node:zlib";
 import { assert } from "../../../../fs/io/errors.ts";
 import type { Bytes } from "../../../base/bytes.ts";
 import type { Spool, SpoolFile } from "../../../base/env.ts";
 import { DamageError } from "../../../base/errors.ts";
 import type { Source } from "../../../base/target.ts";
 import { blocksIn, type Codec, copyOverlap, type Layout } from "./codec.ts";
+import { zstdLibrary } from "./zstd_library.ts";
 
-const FRAME_LOG = 20, FRAME_BYTES = 1 << FRAME_LOG;
+const FRAME_BYTES = 1 << 20;
 /** More than the largest pack has. Their table fits into one chunk of age. */
 const MOST_FRAMES = 8000;
 
@@ -64,15 +65,9 @@ function fromRawFrame(frame: Uint8Array, size: number): Uint8Array | null {
   return data;
 }
 
-/** The runtime is much slower if the result does not fit into one chunk. */
-const chunkSizeFor = (size: number): number => size + 1024;
-
 /** Returns null if that saves too little. */
 function compress(data: Uint8Array): Uint8Array | null {
-  const frame = zstdCompressSync(data, {
-    chunkSize: chunkSizeFor(data.length),
-    params: { [constants.ZSTD_c_compressionLevel]: 1 },
-  });
+  const frame = zstdLibrary().compress(data);
   return frame.length < data.length * (1 - LEAST_SAVING) ? frame : null;
 }
 
@@ -205,20 +200,6 @@ function framedSource(source: Source, frames: readonly Frame[], spooled: Spooled
   };
 }
 
-/** Returns null if the runtime refuses the frame. One that is cut off gives fewer bytes. */
-function decompress(frame: Uint8Array, size: number): Uint8Array | null {
-  try {
-    return zstdDecompressSync(frame, {
-      chunkSize: chunkSizeFor(size),
-      maxOutputLength: Math.max(1, size),
-      // The zstd program announces up to 8 MiB where it does not know the size.
-      params: { [constants.ZSTD_d_windowLogMax]: FRAME_LOG + 3 },
-    });
-  } catch {
-    return null;
-  }
-}
-
 async function readTable(bytes: Bytes): Promise<Layout> {
   const damage = new DamageError("its table of compressed frames is damaged");
   const start = Buffer.from(await bytes.take(TABLE.rows));
@@ -241,7 +222,7 @@ async function readTable(bytes: Bytes): Promise<Layout> {
     startOf: (nr) => starts[nr],
     decode(nr, frame) {
       const length = Math.min(FRAME_BYTES, size - nr * FRAME_BYTES);
-      const data = fromRawFrame(frame, length) ?? decompress(frame, length);
+      const data = fromRawFrame(frame, length) ?? zstdLibrary().decompress(frame, length);
       const crc = rows.readUInt32LE(nr * ROW_BYTES + 4);
       if (data?.length === length && crc32(data) === crc) return data;
       throw new DamageError(`the frame for byte ${nr * FRAME_BYTES} does not unpack as it claims`);
