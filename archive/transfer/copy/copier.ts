@@ -59,7 +59,7 @@ import type { Fetched } from "../read/piece.ts";
 import { recordedStamp } from "../../stored/copies/earlier_inodes.ts";
 
 /** Files up to this size are read many at a time, and so many bytes of them. From a source, up to a chunk. */
-const SMALL_BYTES = 256 << 10;
+const SMALL_BYTES = 1 << 20;
 const GROUP_BYTES = 8 << 20;
 /** Each may keep a directory of its source open. */
 const GROUP_IMPORTED = 256;
