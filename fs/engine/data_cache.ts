@@ -67,6 +67,7 @@ export class DataCache {
   readonly #inFlight = new Set<Promise<void>>();
   #runsInFlight = 0;
   #made = 0;
+  #blocks = 0;
   #hand = 0;
   #epoch = 0;
   /** Of the present request: what it has to read, and the reads of others that it waits for. */
@@ -79,7 +80,7 @@ export class DataCache {
   constructor(queue: DeviceQueue, limitBytes: number) {
     this.#queue = queue;
     const chunks = Math.max(LEAST_CHUNKS, Math.floor(limitBytes / CHUNK_BYTES));
-    this.#grants = new Float64Array(chunks * CHUNK_BLOCKS);
+    this.#grants = new Float64Array(chunks * CHUNK_BLOCKS).fill(NO_GRANT);
     this.#slots = chunks;
     this.#index = new ChunkIndex(chunks);
     this.#spent = new SlotQueue(chunks);
@@ -100,8 +101,7 @@ export class DataCache {
 
   /** Blocks that are here or coming, whatever their grant. */
   get blocks(): number {
-    const made = this.#grants.subarray(0, this.#made * CHUNK_BLOCKS);
-    return made.reduce((n, grant) => grant === NO_GRANT ? n : n + 1, 0);
+    return this.#blocks;
   }
 
   // ---- a request: `begin`, any number of `read`s, `finish` ----
@@ -206,7 +206,7 @@ export class DataCache {
     const place = this.#placeOf(blkno);
     if (place === null || this.#coming[place] !== null) return;
     this.#memory(place, 1).set(page);
-    this.#grants[place] = grant;
+    this.#setGrants(place, 1, grant);
   }
 
   /** Blocks that change: what is cached of them is not valid any more. */
@@ -246,7 +246,7 @@ export class DataCache {
     for (let place = first, end = first + len; place < end; place++) {
       let to = place;
       while (to < end && this.#grants[to] !== grant && this.#coming[to] === null) {
-        this.#grants[to++] = NO_GRANT;
+        this.#setGrants(to++, 1, NO_GRANT);
       }
       if (to === place) continue;
       load.runs.push({ blkno: blkno + place - first, place, count: to - place, grant });
@@ -272,9 +272,11 @@ export class DataCache {
     for (const { place, count, grant } of load.runs) this.#setGrants(place, count, grant);
   }
 
-  /** For so few, `fill` costs many times as much. */
   #setGrants(first: number, count: number, grant: number): void {
-    for (let place = first; place < first + count; place++) this.#grants[place] = grant;
+    for (let place = first; place < first + count; place++) {
+      this.#blocks += Number(grant !== NO_GRANT) - Number(this.#grants[place] !== NO_GRANT);
+      this.#grants[place] = grant;
+    }
   }
 
   #setComing(first: number, count: number, ended: Promise<void> | null): void {
