@@ -48,6 +48,8 @@ const queue: Call[] = [];
 /** The last was used last. */
 const idle: Thread[] = [];
 let threads = 0, isStarting = false, isWatching = false, lastBegun = 0;
+/** Starting a thread costs as much as hundreds of calls, so none ends while all are used now and then. */
+let lastAllBusy = 0;
 
 class Thread {
   readonly #words = new BigInt64Array(new SharedArrayBuffer(8 * 8));
@@ -75,6 +77,7 @@ class Thread {
     this.#tell(CALL);
     this.#worker.ref();
     lastBegun = performance.now();
+    if (idle.length === 0) lastAllBusy = lastBegun;
   }
 
   #tell(order: bigint): void {
@@ -93,7 +96,8 @@ class Thread {
 
   #endWhenSpare(): void {
     Deno.unrefTimer(setTimeout(() => {
-      if (!idle.includes(this)) return this.#endWhenSpare();
+      const isNeeded = performance.now() - lastAllBusy < SPARE_MS;
+      if (isNeeded || !idle.includes(this)) return this.#endWhenSpare();
       idle.splice(idle.indexOf(this), 1);
       threads--;
       this.#tell(END);
