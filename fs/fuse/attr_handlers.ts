@@ -90,13 +90,13 @@ function decodeSetattr(req: FuseRequest, now: Time): SetattrRequest {
   const valid = req.u32(0);
   const has = (bit: number) => (valid & bit) !== 0;
   return {
-    ...(has(abi.FATTR_SIZE) ? { size: req.u64(16) } : {}),
-    ...(has(abi.FATTR_MODE) ? { mode: req.u32(68) } : {}),
-    ...(has(abi.FATTR_UID) ? { uid: req.u32(76) } : {}),
-    ...(has(abi.FATTR_GID) ? { gid: req.u32(80) } : {}),
-    ...(has(abi.FATTR_ATIME) ? { atime: has(abi.FATTR_ATIME_NOW) ? now : req.time(32, 56) } : {}),
-    ...(has(abi.FATTR_MTIME) ? { mtime: has(abi.FATTR_MTIME_NOW) ? now : req.time(40, 60) } : {}),
-    ...(has(abi.FATTR_CTIME) ? { ctime: req.time(48, 64) } : {}),
-    ...(has(abi.FATTR_KILL_SUIDGID) ? { killSuidgid: true } : {}),
+    size: has(abi.FATTR_SIZE) ? req.u64(16) : undefined,
+    mode: has(abi.FATTR_MODE) ? req.u32(68) : undefined,
+    uid: has(abi.FATTR_UID) ? req.u32(76) : undefined,
+    gid: has(abi.FATTR_GID) ? req.u32(80) : undefined,
+    atime: has(abi.FATTR_ATIME) ? (has(abi.FATTR_ATIME_NOW) ? now : req.time(32, 56)) : undefined,
+    mtime: has(abi.FATTR_MTIME) ? (has(abi.FATTR_MTIME_NOW) ? now : req.time(40, 60)) : undefined,
+    ctime: has(abi.FATTR_CTIME) ? req.time(48, 64) : undefined,
+    killSuidgid: has(abi.FATTR_KILL_SUIDGID),
   };
 }

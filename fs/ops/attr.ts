@@ -38,12 +38,12 @@ export interface Time {
 /** What a setattr changes; what is absent stays. `ctime` is now unless given. */
 export interface AttrChanges {
   /** Permission bits; type bits are ignored. */
-  readonly mode?: number;
-  readonly uid?: number;
-  readonly gid?: number;
-  readonly atime?: Time;
-  readonly mtime?: Time;
-  readonly ctime?: Time;
+  readonly mode?: number | undefined;
+  readonly uid?: number | undefined;
+  readonly gid?: number | undefined;
+  readonly atime?: Time | undefined;
+  readonly mtime?: Time | undefined;
+  readonly ctime?: Time | undefined;
   /** The change ends set-id bits and file capabilities: chown, truncate without CAP_FSETID. */
   readonly killSuidgid?: boolean;
 }

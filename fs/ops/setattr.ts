@@ -9,7 +9,7 @@ import { type AttrChanges, setattr } from "./attr.ts";
 import { truncate } from "./truncate.ts";
 
 export interface SetattrRequest extends AttrChanges {
-  readonly size?: number;
+  readonly size?: number | undefined;
 }
 
 /**

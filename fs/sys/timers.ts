@@ -56,7 +56,7 @@ export class TimerHeap {
     let i = 0;
     for (;;) {
       let least = i;
-      for (const child of [2 * i + 1, 2 * i + 2]) {
+      for (let child = 2 * i + 1; child <= 2 * i + 2; child++) {
         if (child < this.#heap.length && this.#before(child, least)) least = child;
       }
       if (least === i) return;

@@ -132,7 +132,12 @@ export class PackWriter implements Disposable, AsyncDisposable {
     if (map !== null) this.#seal.update(map);
     if (paddingOf(length) > 0) await this.#frame(padding(length));
     const piece: Piece = {
-      ...{ offset, bytes, pack: this.head.pack, at, length, sha256 },
+      offset,
+      bytes,
+      pack: this.head.pack,
+      at,
+      length,
+      sha256,
       ...map && { map: { length: map.length, sha256: sha256Of(map) } },
       ...chunks &&
         {

@@ -26,7 +26,7 @@ const NONCE = new Uint8Array(12);
 const STATE_WORDS = 8, CONTEXT_WORDS = 28;
 
 /** Passing a new small buffer to C takes as long as hashing a kilobyte. */
-const SUM = Buffer.alloc(32);
+const SUM = Buffer.alloc(32), TAG = Buffer.alloc(16), WRITTEN = new Int32Array(1);
 
 class OpenSslSha256 implements ResumableSha256 {
   readonly #context = new Uint32Array(CONTEXT_WORDS);
@@ -55,7 +55,6 @@ class OpenSslSha256 implements ResumableSha256 {
 /** AES-GCM with all data as associated data, and nothing to encrypt. */
 class Gmac implements Digest {
   readonly #context: Deno.PointerValue;
-  readonly #written = new Int32Array(1);
 
   constructor(private readonly evp: OpenSsl, key: Uint8Array) {
     this.#context = evp.EVP_CIPHER_CTX_new();
@@ -65,14 +64,13 @@ class Gmac implements Digest {
   update(data: Uint8Array): void {
     // An empty buffer can be a null pointer, which has another meaning.
     if (data.length === 0) return;
-    must(this.evp.EVP_CipherUpdate(this.#context, null, this.#written, data, data.length));
+    must(this.evp.EVP_CipherUpdate(this.#context, null, WRITTEN, data, data.length));
   }
 
   finish(): string {
-    const tag = Buffer.alloc(16);
-    must(this.evp.EVP_CipherFinal_ex(this.#context, tag, this.#written));
-    must(this.evp.EVP_CIPHER_CTX_ctrl(this.#context, GET_TAG, tag.length, tag));
-    return tag.toString("hex");
+    must(this.evp.EVP_CipherFinal_ex(this.#context, TAG, WRITTEN));
+    must(this.evp.EVP_CIPHER_CTX_ctrl(this.#context, GET_TAG, TAG.length, TAG));
+    return TAG.toString("hex");
   }
 
   [Symbol.dispose](): void {
