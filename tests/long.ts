@@ -8,10 +8,13 @@
 import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
+import { setTimeout as pause } from "node:timers/promises";
 import { root } from "./house/imports.ts";
 import { LONG_ENV, longVariablesOf, testFiles } from "./runner/selection.ts";
 import { runTestFiles } from "./runner/test_file.ts";
 import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
+
+const SIGNAL_MS = 1000;
 
 function digestOfSource(): string {
   const listed = execFileSync("git", ["ls-files", "-zco", "--exclude-standard"], { cwd: root });
@@ -36,6 +39,8 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 async function work(): Promise<void> {
   for (let file; !stop.signal.aborted && (file = queue.shift()) !== undefined;) {
     const result = await runTestFiles([file], LONG_ENV, AbortSignal.any([stop.signal]));
+    // Ctrl-C also reaches the test, which may end before this process has heard of the signal.
+    if (result.failed > 0) await pause(SIGNAL_MS);
     if (stop.signal.aborted) return;
     const { passed, failed, skipped, seconds, output } = result;
     Deno.writeTextFileSync(logOf(file, failed === 0 && passed > 0 ? "passed" : "failed"), output);
