@@ -89,8 +89,8 @@ export interface SourceEntry extends Fields {
    * first is empty, each change of the second means new contents.
    */
   readonly revision?: readonly [of: string, at: string] | undefined;
-  /** Of a member of a zip file: the ctime of that file. The member's `data` can be read repeatedly. */
-  readonly zipCtime?: InodeInfo["ctime"] | undefined;
+  /** It is a member of a zip file, so its `data` can be read repeatedly. */
+  readonly isInZip?: boolean | undefined;
   /** Of a directory below the root. */
   readonly isMountPoint?: boolean | undefined;
   /** Of a regular file in a stream. It can be read once, before the next entry is asked for. */

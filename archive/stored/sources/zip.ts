@@ -58,7 +58,7 @@ class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
     return Object.assign(new FileReader(file), { size: (await file.stat()).size });
   }
 
-  private constructor(readonly file: LiveFile) {
+  private constructor(private readonly file: LiveFile) {
     super(file);
   }
 
@@ -113,7 +113,6 @@ export class ZipFile implements Packed {
     using tables = new Tables(spool), phase = monitor.begin(`reading ${this.name}`, "member");
     tables.define("CREATE TABLE spans(start, end)");
     const reader = new zip.ZipReader(file, OPTIONS), limit = limitOf(this.options, file.size);
-    const { ctime: zipCtime } = await file.file.stat();
     let unpacked = 0;
     for await (const entry of this.#entriesOf(reader)) {
       signal.throwIfAborted();
@@ -137,7 +136,7 @@ export class ZipFile implements Packed {
         yield* dataOf(entry, file);
       };
       const contents = `${size} ${entry.crc32}`, ranges = [{ offset: 0, length: size }];
-      yield { fields: { ...fields, zipCtime }, at, size, contents, ranges, chunks };
+      yield { fields: { ...fields, isInZip: true }, at, size, contents, ranges, chunks };
     }
     const problem = await this.#whatIsUnlisted(file, reader, tables);
     if (problem !== null) yield { where: this.name, problem };

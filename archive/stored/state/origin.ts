@@ -52,7 +52,7 @@ export const overwrittenTag = (nr: number): string =>
 export const BASELINE = `${LOCAL_PREFIX}imported`;
 
 /** The number of the import that has made the file, until the file has its first copy. */
-function importOf({ xattrs }: InodeInfo): number | null {
+export function importOf({ xattrs }: InodeInfo): number | null {
   const tag = xattrs.keys().find((name) => name.startsWith(TAG) || name.startsWith(NO_RULE_TAG));
   return tag === undefined ? null : +tag.split(".").at(-2)!;
 }

@@ -133,10 +133,6 @@ export function isAsImported(info: InodeInfo, path: string): boolean {
   return base !== null && changesOf(base, info, base).contents === "none";
 }
 
-/** Whether the `contents` are equal except for the mtime. */
-export const haveSameTypeAndSize = (a: Baseline, b: Baseline): boolean =>
-  `${a.contents.split(" ", 2)}` === `${b.contents.split(" ", 2)}`;
-
 /** Whether the revision has moved for a reason that only the contents can tell. */
 export const mayBeRewritten = ({ revision, contents }: Baseline, source: Baseline): boolean =>
   source.revision !== undefined && source.revision[0] !== EXACT && contents === source.contents &&

@@ -18,6 +18,7 @@ import { differenceOf } from "../build/taken_names.ts";
 import { Imports } from "../../stored/state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../../stored/state/inodes.ts";
 import {
+  importOf,
   importTag,
   madeTag,
   type Origin,
@@ -31,7 +32,6 @@ import {
   changesOf,
   hasAccessOf,
   hasSide,
-  haveSameTypeAndSize,
   isAsImported,
   mayBeRewritten,
   merged,
@@ -49,8 +49,8 @@ const OTHER_CONTENTS = "exists with other contents, and was left as it is";
 const NO_COPY_YET =
   "what an earlier import has unpacked there has no copy yet, and was left as it is: " +
   "repeat the import when it is copied";
-const OVERWRITTEN =
-  "it was changed in the volume before its copy, so its earlier contents go with the source: " +
+const overwritten = (when: string): string =>
+  `it was changed in the volume ${when} its copy, so its earlier contents go with the source: ` +
   "to keep them, move it away and repeat the import";
 
 /** The inode that the first of several names has. */
@@ -169,11 +169,9 @@ export class Files {
     if (base === null || isDirectory(found)) {
       return await this.#judgeUnknown(file, found, isFurther);
     }
-    const { contents, revision } = await this.#isSameZipMember(file, found, base)
-      ? file.baseline
-      : base;
+    const { revision } = await this.#isSameZipMember(file, found, base) ? file.baseline : base;
     const changes = changesOf(
-      { ...base, contents, revision },
+      { ...base, revision },
       found,
       file.baseline,
       await this.#isRewritten(file, found, base),
@@ -198,11 +196,7 @@ export class Files {
       base.version === `${found.dataVersion}`;
     const isSame = isOpen ? await this.#compare(file, found) : base.isCompared;
     if (isSame === false) return making.problem(file.path, OTHER_CONTENTS), null;
-    const wasNeverCompared = base.isAdopted && !base.isCompared && !isOpen;
-    if (wasNeverCompared || found.xattrs.has(overwrittenTag(making.nr))) {
-      making.account.notChecked.add("overwritten");
-      making.note(file.path, OVERWRITTEN);
-    }
+    await this.#account(file, found, base, isOpen === true);
     const baseline = { ...renewed(base, file.baseline), isCompared: isSame };
     await making.update(file.path, found, hasSide(changes, "source") ? record : null, baseline);
     this.#keep(file, found, true);
@@ -239,24 +233,26 @@ export class Files {
   }
 
   /**
-   * Whether version 0.3 made the inode from this member of a zip file, although the baselines differ. That
-   * version converted the zip file to a tar stream, which has other offsets and can have coarser mtimes.
+   * Whether the inode has this member of a zip file, although their revisions differ: version 0.3 recorded
+   * other offsets. It may also have unpacked the member wrongly, so only the contents can tell.
    */
   async #isSameZipMember(file: WantedFile, found: InodeInfo, base: Baseline): Promise<boolean> {
-    const { baseline, origin, data, zipCtime } = file;
-    const isOfLaterVersion = found.xattrs.has(madeTag(this.making.nr)) || base.isCompared;
-    if (zipCtime === undefined || isOfLaterVersion) return false;
-    if (`${base.revision}` === `${baseline.revision}` || !haveSameTypeAndSize(base, baseline)) {
-      return false;
-    }
-    const isWritten = origin === null
-      ? isFile(found) && found.size > 0
-      : base.version !== `${found.dataVersion}`;
-    // The imported contents are gone, but a zip file that is older than the inode has nothing new.
-    if (isWritten) return zipCtime.sec < found.crtime.sec;
-    // Version 0.3 may have unpacked the member wrongly, so even an unchanged zip file is compared.
-    return base.contents === baseline.contents &&
+    const { baseline, origin, data, isInZip } = file;
+    if (!isInZip || found.xattrs.has(madeTag(this.making.nr)) || base.isCompared) return false;
+    return `${base.revision}` !== `${baseline.revision}` && base.contents === baseline.contents &&
       (origin === null || await this.#hasContents(found, origin, data));
+  }
+
+  /** Names a file whose imported contents may have no copy, and sees to it that its removal is noticed. */
+  async #account({ path, origin }: WantedFile, found: InodeInfo, base: Baseline, isOpen: boolean) {
+    const { making } = this, wasNeverCompared = base.isAdopted && !base.isCompared && !isOpen;
+    const isLost = wasNeverCompared || found.xattrs.has(overwrittenTag(making.nr));
+    // Version 0.3 neither counted the files that it made, nor noted a write before their copy.
+    const isUncounted = origin !== null && !base.isAdopted && !found.xattrs.has(madeTag(making.nr));
+    if (isLost || isUncounted && base.version !== `${found.dataVersion}`) {
+      making.account.notChecked.add("overwritten");
+      making.note(path, overwritten(isLost ? "before" : "perhaps before"));
+    } else if (isUncounted && importOf(found) === making.nr) await making.countAsMade(found);
   }
 
   async #hasContents(

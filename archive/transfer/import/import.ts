@@ -212,8 +212,8 @@ class Importer {
       } else if ("endOf" in one) ends.push(one);
       else if (this.#isWanted(one) && this.#mayBeMade(one)) {
         const path = join(to, one.path), record = this.#recordOf(one);
-        const { inode, data, isSuperseded, isDoubtful, zipCtime } = one,
-          member = { inode, data, isSuperseded, isDoubtful, zipCtime };
+        const { inode, data, isSuperseded, isDoubtful, isInZip } = one,
+          member = { inode, data, isSuperseded, isDoubtful, isInZip };
         const baseline = baselineOf(making.nr, one, record);
         if (one.replacesMember) {
           making.account.notChecked.add("replaced");

@@ -47,7 +47,7 @@ export interface ImportCounts {
 }
 
 export interface WantedFile
-  extends Pick<SourceEntry, "inode" | "data" | "isSuperseded" | "isDoubtful" | "zipCtime"> {
+  extends Pick<SourceEntry, "inode" | "data" | "isSuperseded" | "isDoubtful" | "isInZip"> {
   /** From the volume's root. */
   readonly path: string;
   readonly link: Link;
@@ -160,6 +160,12 @@ export class Making {
   async setBaseline(info: InodeInfo, baseline: Baseline): Promise<void> {
     if (this.workshop === null || isStoredOn(info, baseline)) return;
     await changeOne(this.archive.volume, { ino: info.ino, set: [baselineAttribute(baseline)] });
+  }
+
+  async countAsMade({ ino, size }: InodeInfo): Promise<void> {
+    if (this.workshop === null) return;
+    await changeOne(this.archive.volume, { ino, set: [[madeTag(this.nr), `${size}`]] });
+    this.account.made++;
   }
 
   /** Gives an inode that stays the owner, mode and attributes of `record`, if there is one. */
