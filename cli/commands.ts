@@ -9,7 +9,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "mkfs",
     group: "Core admin",
-    synopsis: "META-DEVICE DATA-DEVICE -Q NR,ADDR,PORT …",
+    synopsis: "META-DEVICE DATA-DEVICE [-Q NR,ADDR,PORT …]",
     summary: "Make a filesystem on a metadata and a data device",
     example: "mkfs -Q 0,10.0.0.1,47000 -Q 1,10.0.0.2,47000 -Q 2,10.0.0.3,47000 /dev/sdb /dev/sdc",
     load: () => import("./mkfs.ts"),

@@ -28,7 +28,11 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
       "brings its data back when a program reads it. Without an agent (see `run`),\n" +
       "the program waits until you `stage` the file.",
     ],
-    stage: ["-r /mnt/vol/project"],
+    stage: [
+      "-r /mnt/vol/project",
+      "If space is short, a staged file can be released again at once. To keep the\n" +
+      "files online for a job, use --for.",
+    ],
     restore: [
       "/mnt/vol/project/report",
       "A restore by name replaces nothing, so put an old version elsewhere with --to.\n" +
@@ -39,7 +43,8 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
     compare: [
       "/media/card/project /mnt/vol/project",
       "Run it before you delete an original. The exit status is 0 only if every file\n" +
-      "is equal and has all its copies.",
+      "is equal, has all its copies and is in a restore point. If no agent runs,\n" +
+      "`run --once` makes a restore point.",
     ],
     find: ["--offline --size +1M /mnt/vol"],
     du: ["--by user /mnt/vol"],
