@@ -4,6 +4,7 @@
  */
 
 import type { Backlog } from "../../format/archive_space.ts";
+import { Outages } from "./outages.ts";
 
 /** A file that is being copied, and what a release would free of it afterwards. */
 export interface CopiedFile {
@@ -38,6 +39,7 @@ export class Progress {
   sleep: Promise<unknown> | null = null;
   /** Stage requests are under way here. Their pauses are counted in steps, which must keep their pace. */
   hasRequests = false;
+  readonly outages = new Outages();
 
   /** Whether the mount is known to have been idle since `changes` had this value. */
   isIdleSince(changes: number | null): boolean {

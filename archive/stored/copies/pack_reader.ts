@@ -31,7 +31,7 @@ export interface PackToRead {
 }
 
 export class PackReader {
-  /** `preferred`: names of targets that are read first, whatever that costs. */
+  /** `preferred`: names of targets that are read first while they answer, whatever that costs. */
   constructor(
     private readonly copies: Copies,
     private readonly preferred: readonly string[] = [],
@@ -64,9 +64,11 @@ export class PackReader {
     location: CopyLocation,
     read: (location: CopyLocation) => Promise<T>,
   ): Promise<T> {
+    const { clock, progress } = this.copies.archive, began = clock.now();
     try {
       return await read(location);
     } catch (e) {
+      progress.outages.note(location.target, e, began, clock.now());
       const damage = await proofOfDamage(this.copies.archive, location, e);
       // A full metadata device must not keep a reader from the next copy.
       await this.copies.markBad(record, location, damage).catch(survivable);
@@ -110,10 +112,11 @@ export class PackReader {
   }
 
   #compare(a: Target, b: Target): number {
-    const { preferred } = this;
+    const { preferred } = this, { clock, progress } = this.copies.archive, now = clock.now();
+    const outage = (target: Target) => Number(progress.outages.has(target, now));
     const rank = ({ name }: Target) =>
       preferred.includes(name) ? preferred.indexOf(name) : preferred.length;
-    return rank(a) - rank(b) || byReadCost(a, b);
+    return outage(a) - outage(b) || rank(a) - rank(b) || byReadCost(a, b);
   }
 
   #ranked(record: PackRecord | null, locations: readonly CopyLocation[]): CopyLocation[] {

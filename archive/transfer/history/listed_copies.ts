@@ -6,7 +6,7 @@
 import type { ReadingEnv } from "../../base/env.ts";
 import { DamageError, isTargetFailure } from "../../base/errors.ts";
 import { firstReadable } from "../../base/first_readable.ts";
-import { restAfter, SHARE } from "../../base/pauses.ts";
+import { Outages } from "../../base/outages.ts";
 import { byReadCost, type Target } from "../../base/target.ts";
 import { Editions } from "../../stored/copies/editions.ts";
 import { type CopyLocation, packsOn } from "../../stored/copies/listing.ts";
@@ -21,7 +21,7 @@ export type UseInventory = <T>(work: (inventory: Inventory) => Promise<T>) => Pr
 
 export class ListedCopies implements KnownCopies {
   readonly editions: Editions;
-  readonly #failures = new WeakMap<Target, { at: number; ms: number }>();
+  readonly #outages = new Outages(SHUNNED_MS);
   /** As "TARGET KEY". */
   readonly #damaged = new Set<string>();
   /** Or each file of a lost pack would list the targets again. */
@@ -51,10 +51,7 @@ export class ListedCopies implements KnownCopies {
       try {
         return await read(copy);
       } catch (e) {
-        const at = clock.now(), ms = Math.max(SHUNNED_MS, restAfter(at - began, SHARE.background));
-        // A cartridge that is away says nothing of the others.
-        const isAway = isTargetFailure(e, "unavailable") && target.media === undefined;
-        if (isAway) this.#failures.set(target, { at, ms });
+        this.#outages.note(target, e, began, clock.now());
         // It was listed, so it has been reclaimed or lost since.
         const isGone = isTargetFailure(e, "missing");
         if (!(e instanceof DamageError) && !isGone) throw e;
@@ -77,8 +74,7 @@ export class ListedCopies implements KnownCopies {
       throw new DamageError(`${which} has pack ${pack}`);
     }
     const rank = ({ target, key }: CopyLocation) => {
-      const failure = this.#failures.get(target);
-      if (failure && Math.abs(now - failure.at) < failure.ms) return 3;
+      if (this.#outages.has(target, now)) return 3;
       if (this.#damaged.has(`${target.name} ${key}`)) return 2;
       const source = sources.usable.find((source) => source.target === target);
       const copy = recorded.get(source?.labelling.label?.target ?? "");

@@ -57,6 +57,27 @@ Deno.test("a shared request that fails costs no file", async () => {
   for (const file of files) file.reads();
 });
 
+Deno.test("a silent target delays one file, not each, and is read again later", async () => {
+  const { rig, files, reads } = await released(["a", "b"]), archive = await rig.archive();
+  const { step } = rig, { a } = rig.places;
+  rig.step = (what) => {
+    if (a.fault === "away" && what.startsWith("a: ")) rig.now += 80_000;
+    return step(what);
+  };
+  const targetsRead = async (nr: number) => {
+    await stageFiles(archive, [files[nr].ino], { wait: false, dryRun: false }, () => {});
+    files[nr].reads();
+    return reads.splice(0).join();
+  };
+  a.fault = "away";
+  assert.deepEqual([await targetsRead(0), await targetsRead(1)], ["a,b", "b"]);
+  [a.fault, rig.places.b.fault] = [null, "away"];
+  assert.equal(await targetsRead(2), "b,a");
+  rig.places.b.fault = null;
+  rig.now += 15 * 60_000;
+  assert.equal(await targetsRead(3), "a");
+});
+
 Deno.test("a shuffled list takes one request for each of its packs", async () => {
   const { rig, files, reads } = await released(["a"], 16 << 10);
   await rig.stage({}, files.map((_, i) => files[i * 37 % 100].ino));
