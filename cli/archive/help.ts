@@ -31,7 +31,8 @@ export const LESSONS: Record<string, Record<string, Lesson>> = {
     stage: [
       "-r /mnt/vol/project",
       "If space is short, a staged file can be released again at once. To keep the\n" +
-      "files online for a job, use --for.",
+      "files online for a job, use --for. Without --wait, the exit status can be 0\n" +
+      "while files in cold storage are still being thawed.",
     ],
     restore: [
       "/mnt/vol/project/report",
