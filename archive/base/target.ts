@@ -93,6 +93,8 @@ export interface Target extends Disposable {
   readonly locks?: ObjectLocks | undefined;
   /** The same place with what `ignore_writes` hides. Only for bytes whose checksum the volume has. */
   readonly unfiltered?: Target;
+  /** The real paths or addresses of what it cannot do without: its objects, and its key. */
+  locations?(): Promise<string[]>;
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;

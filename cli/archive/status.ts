@@ -96,6 +96,7 @@ function needText({ proof, neededFor, uncopied, withoutRule, problems }: ImportS
     problems: `its import had ${counted(problems, "problem")}: repeat it to see them`,
     repeat: "stop its writers, and repeat the import until that finds nothing new",
     too_few_copies: "a target fails, or a copy is missing",
+    holds_target: "it contains a target of this archive, or a target's key: move that elsewhere",
     restore_point: "no restore point has its tree yet",
     tape_save:
       "its tree is not on tape yet: the agent writes it there, as does `scoutfs archive tape save`",

@@ -222,6 +222,9 @@ async function readStatus(
   const lacking = incompletePacks + packs.endangered.files + packs.offline.withoutCopy;
   const hasAllCopies = lacking === 0 &&
     targets.every(({ problem, state }) => problem === null && state !== "went back");
+  // Resolving the path of a target that does not answer would hang.
+  const located = hasAllCopies && imports.length > 0 ? [...archive.targets.values()] : [];
+  const targetLocations = (await Promise.all(located.map((t) => t.locations?.() ?? []))).flat();
   const [areIgnored, unserved] = await Promise.all([
     areWaitersIgnored(archive, host),
     unservedHosts(archive),
@@ -256,7 +259,7 @@ async function readStatus(
     rules: await rulesStatus(archive),
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
-    imports: importStatuses(imports, { hasAllCopies, newestPoint }),
+    imports: importStatuses(imports, { hasAllCopies, newestPoint, targetLocations }),
     ...packs,
   };
 }

@@ -2,7 +2,12 @@
 
 import type { ArchiveEnv } from "../../base/env.ts";
 import type { TargetSettings } from "../../base/policy/config.ts";
-import { isCold, type S3Settings, type TapeSettings } from "../../base/policy/schema.ts";
+import {
+  bucketAddress,
+  isCold,
+  type S3Settings,
+  type TapeSettings,
+} from "../../base/policy/schema.ts";
 import { DirectoryTarget } from "./directory.ts";
 import { EncodedTarget } from "./encoding/target.ts";
 import { inThreads } from "./hashing/hashers.ts";
@@ -22,12 +27,20 @@ export function openTarget(
   env: Surroundings,
 ): RemovableTarget {
   const target = openEncoded(name, settings, env);
+  target.locations = () => locationsOf(settings);
   if (!("s3" in settings) || settings.ignore_writes === undefined) return target;
   const unfiltered = openEncoded(name, { ...settings, ignore_writes: undefined }, env);
   const both = new DisposableStack();
   both.use(unfiltered);
   both.defer(target[Symbol.dispose].bind(target));
   return Object.assign(target, { unfiltered, [Symbol.dispose]: () => both.dispose() });
+}
+
+async function locationsOf(settings: TargetSettings): Promise<string[]> {
+  const paths = settings.encrypt === undefined ? [] : [settings.encrypt];
+  if ("directory" in settings) paths.push(settings.directory);
+  const real = await Promise.all(paths.map((path) => Deno.realPath(path).catch(() => path)));
+  return "s3" in settings ? [...real, bucketAddress(settings).url] : real;
 }
 
 function openEncoded(

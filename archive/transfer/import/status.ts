@@ -32,6 +32,7 @@ export type Need =
   | "unfinished"
   | "uncopied"
   | "too_few_copies"
+  | "holds_target"
   | "restore_point"
   | "tape_save"
   | "problems"
@@ -48,6 +49,8 @@ export interface Safety {
   /** No pack lacks a copy, and no target fails. */
   readonly hasAllCopies: boolean;
   readonly newestPoint: number | null;
+  /** The `locations` of all targets. */
+  readonly targetLocations: readonly string[];
 }
 
 /** What the volume has of one import now. */
@@ -73,8 +76,8 @@ function accountOf({ account, holds, address, scope }: ImportRecord): Account | 
   return { inSource: seen, inVolume: seen, uncompared: 0, made: 0, notChecked: ["older_version"] };
 }
 
-const overlap = (a: string, b: string): boolean =>
-  a === "/" || b === "/" || isWithin(a, b) || isWithin(b, a);
+const contains = (dir: string, path: string): boolean => dir === "/" || isWithin(path, dir);
+const overlap = (a: string, b: string): boolean => contains(a, b) || contains(b, a);
 
 /** The proof that the targets alone give back what a source had. */
 export class SourceCanGo {
@@ -111,6 +114,7 @@ export class SourceCanGo {
     if (ended === null) return "unfinished";
     if (uncopied.files > 0) return "uncopied";
     if (!safety.hasAllCopies) return "too_few_copies";
+    if (safety.targetLocations.some((one) => contains(record.name, one))) return "holds_target";
     if ((safety.newestPoint ?? 0) <= ended) return "restore_point";
     if ((restorableAt ?? 0) <= ended) return "tape_save";
     if (problems > 0) return "problems";

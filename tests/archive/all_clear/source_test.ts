@@ -2,11 +2,14 @@
 
 import assert from "node:assert/strict";
 import type { SourceListing } from "../../../archive/base/import_source.ts";
+import { parseConfig } from "../../../archive/base/policy/config.ts";
+import { archiveStatus } from "../../../archive/service/status/status.ts";
 import { listLocal } from "../../../archive/stored/sources/open.ts";
 import { type ImportRecord, Imports } from "../../../archive/stored/state/imports.ts";
 import { changeOne, describeOne } from "../../../archive/stored/state/inodes.ts";
 import { pinning, pinsOn } from "../../../archive/stored/state/pins.ts";
 import { FOREVER } from "../../../archive/stored/state/queues.ts";
+import { openTarget } from "../../../archive/stored/targets/open.ts";
 import { importEvidence, importStatuses } from "../../../archive/transfer/import/status.ts";
 import { FaultyS3 } from "../../helpers/faulty_s3.ts";
 import { KILLED, rule } from "../model/site.ts";
@@ -106,6 +109,27 @@ allClear<Case>("the source can go", test, {
     },
   },
   names: {
+    async "the source contains a target or its key"(rig) {
+      rig.sh("mkdir src/archive src2; touch src/archive/key; ln -s src/archive link");
+      for (const _ of [1, 2]) await rig.import("src", { excludes: ["/archive"] });
+      await endsWith(rig, "can go");
+      const needWith = async (settings: string) => {
+        const text = `mount = "/mnt/vol"\n[target.a]\n${settings.replaceAll("@", rig.place.dir)}`;
+        const { targets } = parseConfig("archive.toml", new TextEncoder().encode(text), () => null);
+        const archive = await rig.archive();
+        using real = openTarget("a", targets.get("a")!, { ...archive, runtimeDir: rig.place.dir });
+        Object.assign(archive.targets.get("a")!, { locations: real.locations });
+        return (await archiveStatus(archive)).imports[0].neededFor;
+      };
+      assert.equal(await needWith('directory = "@/src2"'), null);
+      assert.equal(await needWith('directory = "@/src/archive"'), "holds_target");
+      assert.equal(await needWith('directory = "@/link"'), "holds_target");
+      assert.equal(await needWith('directory = "@/src2"\nencrypt = "@/link/key"'), "holds_target");
+      await rewrite(rig, () => ({ name: "http://127.0.0.1:9/old" }));
+      const bucket = (path: string) => `s3 = "http://127.0.0.1:9/${path}"\ncredentials = "@/keys"`;
+      assert.equal(await needWith(bucket("old/archive")), "holds_target");
+      assert.equal(await needWith(bucket("older")), null);
+    },
     ...each(FILES, "a file and a folder have one name", async (rig, source) => {
       rig.sh(`mkdir a; echo below >a/b; tar rf x.tar a/b; gzip <x.tar >x.tgz; zip -q x.zip a/b`);
       for (const _ of [1, 2]) assert.match(`${await rig.import(source)}`, /^in\/a: /);
@@ -267,7 +291,8 @@ allClear<Case>("the source can go", test, {
       await rig.copy();
       await says(rig, "restore_point");
       const unsaved = await importEvidence(await rig.archive());
-      const [{ neededFor }] = importStatuses(unsaved, { hasAllCopies: true, newestPoint: rig.now });
+      const safety = { hasAllCopies: true, newestPoint: rig.now, targetLocations: [] };
+      const [{ neededFor }] = importStatuses(unsaved, safety);
       assert.equal(neededFor, "tape_save");
     },
   },
