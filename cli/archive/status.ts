@@ -104,7 +104,7 @@ function needText({ proof, neededFor, uncopied, withoutRule, problems }: ImportS
     uncompared:
       "files that were already there had no copy to compare it with: repeat the import when they have one",
     removed:
-      "imported files were removed, perhaps before their copy: repeat the import to get them back",
+      "imported files were removed, and may have no copy: repeat the import to get them back",
     overwritten: "imported files were changed before their copy: repeat the import to see them",
     no_rule: `${noRule}: change the rules, or accept that with \`scoutfs archive import --forget\``,
     empty: "no file was found in it: is it the right one, and mounted?",

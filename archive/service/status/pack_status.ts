@@ -95,7 +95,13 @@ async function* recordless({ copies, folders }: Tallier, names: Iterable<string>
   }
 }
 
-export async function packStatus(archive: Archive): Promise<Health & { offline: OfflineStatus }> {
+interface PackStatus extends Health {
+  readonly offline: OfflineStatus;
+  /** A pack has lost its last good copy, whether or not a file still uses it. */
+  readonly hasLostPack: boolean;
+}
+
+export async function packStatus(archive: Archive): Promise<PackStatus> {
   const { volume } = archive, cursor = await followedUpTo(archive), lost = new LostFiles();
   const tallier = await Tallier.of(archive), { copies } = tallier;
   const tallies = new Tallies(tallier, (record) => isWeak(copies, record));
@@ -122,5 +128,9 @@ export async function packStatus(archive: Archive): Promise<Health & { offline: 
   const isUsed = cursor.hasOffline || lost.hasOffline,
     named = [...lost.found.values().take(MAX_NAMED)];
   const offline = { isUsed, withoutCopy: lost.found.size, named, isPartial };
-  return { offline, ...await healthOf(copies, media, weak) };
+  // A pack that is being stored has no copies yet.
+  const hasLostPack = weak.some(({ sample }) =>
+    sample.copies.size > 0 && goodCopies(copies, sample) === 0
+  );
+  return { offline, hasLostPack, ...await healthOf(copies, media, weak) };
 }

@@ -218,7 +218,8 @@ async function readStatus(
     if (record === null || !states.every(isGood)) incompletePacks++;
     else if (copies.names.some((name) => copies.isUnread(name, record))) unreadPacks++;
   });
-  const packs = await packStatus(archive), newestPoint = await newestPointTime(archive);
+  const { hasLostPack, ...packs } = await packStatus(archive);
+  const newestPoint = await newestPointTime(archive);
   const lacking = incompletePacks + packs.endangered.files + packs.offline.withoutCopy;
   const hasAllCopies = lacking === 0 &&
     targets.every(({ problem, state }) => problem === null && state !== "went back");
@@ -259,7 +260,7 @@ async function readStatus(
     rules: await rulesStatus(archive),
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
-    imports: importStatuses(imports, { hasAllCopies, newestPoint, targetLocations }),
+    imports: importStatuses(imports, { hasAllCopies, hasLostPack, newestPoint, targetLocations }),
     ...packs,
   };
 }

@@ -30,6 +30,8 @@ export interface Account {
   readonly uncompared: number;
   /** What `Imports.made` gives until a file is removed. It is 0 if the targets had all of them already. */
   readonly made: number;
+  /** The same count, where `made` is 0 for that reason. It matters again if the targets lose a pack. */
+  readonly stored?: number;
   /** What `Imports.overwritten` gave when the run began, which has named those files. */
   readonly overwritten?: number;
   readonly notChecked: readonly NotChecked[];

@@ -346,7 +346,10 @@ export async function importTree(
     (await imports.uncopied(nr)).files === 0 && await imports.withoutRule(nr) === 0 &&
     await imports.overwritten(nr) === overwritten;
   const left = await imports.made(nr), made = Math.max(left, madeBefore + making.account.made);
-  const account = { ...counted, made: isStored && left === made ? 0 : made };
+  const account = {
+    ...counted,
+    ...isStored && left === made ? { made: 0, stored: made } : { made },
+  };
   await imports.put({ ...record, ended, checked, problems, holds, account });
   return making.counts;
 }

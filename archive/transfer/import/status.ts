@@ -48,6 +48,8 @@ export type Need =
 export interface Safety {
   /** No pack lacks a copy, and no target fails. */
   readonly hasAllCopies: boolean;
+  /** If so, a file that was removed after its copy may be gone from the targets too. */
+  readonly hasLostPack: boolean;
   readonly newestPoint: number | null;
   /** The `locations` of all targets. */
   readonly targetLocations: readonly string[];
@@ -123,6 +125,7 @@ export class SourceCanGo {
     if (account.inSource === 0) return "empty";
     if (account.uncompared > 0) return "uncompared";
     if (made < account.made) return "removed";
+    if (safety.hasLostPack && made < (account.stored ?? 0)) return "removed";
     if (overwritten !== 0 && overwritten !== account.overwritten) return "overwritten";
     if (withoutRule > 0) return "no_rule";
     return new SourceCanGo(checked, account.notChecked);

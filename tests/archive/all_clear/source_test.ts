@@ -291,7 +291,12 @@ allClear<Case>("the source can go", test, {
       await rig.copy();
       await says(rig, "restore_point");
       const unsaved = await importEvidence(await rig.archive());
-      const safety = { hasAllCopies: true, newestPoint: rig.now, targetLocations: [] };
+      const safety = {
+        hasAllCopies: true,
+        hasLostPack: false,
+        newestPoint: rig.now,
+        targetLocations: [],
+      };
       const [{ neededFor }] = importStatuses(unsaved, safety);
       assert.equal(neededFor, "tape_save");
     },
@@ -320,6 +325,23 @@ allClear<Case>("the source can go", test, {
     }),
   },
   advice: {
+    async "files that have lost all copies are removed"(rig) {
+      await rig.import();
+      await rig.once();
+      assert.equal(await rig.needsAfterRepeat(), "can go");
+      for (const place of Object.values(rig.places)) {
+        for (const key of place.packs()) place.objects.delete(key);
+      }
+      assert.match(await rig.stage(), /failed/);
+      await endsWith(rig, "too_few_copies");
+      for (const name of "abc") rig.disk.remove(rig.disk.at(`in/${name}`));
+      await endsWith(rig, "removed");
+      await rig.import();
+      await rig.once();
+      assert.equal(await rig.needsAfterRepeat(), "can go");
+      await rig.stage();
+      assert.equal(rig.text("in/a"), "text of a\n");
+    },
     ...each(["x.tgz", "x.zip"], "a sound copy replaces a damaged one", async (rig, source) => {
       rig.sh(`cp ${source} sound; ${ROT} ${source}`);
       for (const _ of [1, 2]) assert.match(`${await rig.import(source)}`, /damaged/);
