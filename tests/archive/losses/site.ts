@@ -169,7 +169,7 @@ export const LOSSES = {
     isMounted: true,
     strike: (site) => site.sh("rm -f mnt/work/deleted"),
   },
-  rot: { row: "A file reads wrong", strike: (site) => site.spoil("data.img", ROTTING) },
+  rot: { row: "A file's data is corrupt", strike: (site) => site.spoil("data.img", ROTTING) },
   volume: {
     row: "The volume is lost",
     strike: (site) => site.sh("rm -r site/spool; cp --sparse=always blank/*.img ."),
