@@ -7,7 +7,9 @@
  */
 
 import { statfs } from "node:fs/promises";
+import { ENOENT } from "../../../format/errno.ts";
 import { isKey } from "../../base/keys.ts";
+import { errnoOfCall } from "./disk_file.ts";
 
 /** No key goes on behind these endings. */
 const WHOLE_NAME = /\.(tar|jsonl)$/;
@@ -49,7 +51,12 @@ export class PackFolders {
     // For a whole name too: an NFS client would otherwise answer from its cache of names.
     const version = await versionOf(folder);
     if (WHOLE_NAME.test(start)) {
-      return (await Deno.lstat(`${folder}/${start}`)).isDirectory ? [] : [start];
+      try {
+        return (await Deno.lstat(`${folder}/${start}`)).isDirectory ? [] : [start];
+      } catch (e) {
+        // A file with a damaged inode cannot be looked up, but its folder still lists it.
+        if (errnoOfCall(e) === ENOENT) throw e;
+      }
     }
     const names = await this.#namesIn(folder, version), found: string[] = [];
     for (let at = 0; (at = names.indexOf(`/${start}`, at) + 1) > 0;) {

@@ -242,3 +242,13 @@ testUnless(
     for (const prefix of [stem, own]) await assert.rejects(find(prefix), { kind: "unavailable" });
   },
 );
+
+testUnless(whyNoExt4(), "a pack whose inode is damaged is still listed by its name", async () => {
+  using at = place(EXT4), target = new DirectoryTarget("t", at.root);
+  const key = "packs/ab/ab00000007000000.tar";
+  await target.prepare();
+  await target.store(key, small);
+  at.sh(`umount m; debugfs -wR 'clri /root/${key}' image 2>&1; mount -o loop image m`);
+  assert.throws(() => Deno.lstatSync(`${at.root}/${key}`), /Structure needs cleaning|Bad message/);
+  assert.deepEqual(await Array.fromAsync(target.list(key)), [key]);
+});
