@@ -7,7 +7,12 @@ export class ElsewhereTarget implements RemovableTarget {
   readonly isCold = false;
   readonly readCost = "cartridge";
 
-  constructor(readonly name: string, readonly host: string) {}
+  /** `locations` are those of the real target, whose key may be on a filesystem that this host shares. */
+  constructor(
+    readonly name: string,
+    readonly host: string,
+    readonly locations = () => Promise.resolve<string[]>([]),
+  ) {}
 
   get refusal(): TargetError {
     const why = `only the host ${this.host} uses its tapes: run this there`;

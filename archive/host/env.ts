@@ -81,7 +81,7 @@ export function asSeenFromHere(target: Target, { policy: { keepers } }: Config):
   }
   return isAmongHosts(Deno.hostname(), keepers)
     ? target
-    : new ElsewhereTarget(target.name, keepers[0]);
+    : new ElsewhereTarget(target.name, keepers[0], target.locations?.bind(target));
 }
 
 /** From a configuration or its path. The mount is busy until the result is disposed of. */

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import type { SourceListing } from "../../../archive/base/import_source.ts";
 import { parseConfig } from "../../../archive/base/policy/config.ts";
+import { asSeenFromHere } from "../../../archive/host/env.ts";
 import { archiveStatus } from "../../../archive/service/status/status.ts";
 import { listLocal } from "../../../archive/stored/sources/open.ts";
 import { type ImportRecord, Imports } from "../../../archive/stored/state/imports.ts";
@@ -114,17 +115,21 @@ allClear<Case>("the source can go", test, {
       for (const _ of [1, 2]) await rig.import("src", { excludes: ["/archive"] });
       await endsWith(rig, "can go");
       const needWith = async (settings: string) => {
-        const text = `mount = "/mnt/vol"\n[target.a]\n${settings.replaceAll("@", rig.place.dir)}`;
-        const { targets } = parseConfig("archive.toml", new TextEncoder().encode(text), () => null);
-        const archive = await rig.archive();
+        const text = `mount = "/mnt/vol"\nkeeper = "far"\n[target.a]\n` +
+          settings.replaceAll("@", rig.place.dir);
+        const config = parseConfig("archive.toml", new TextEncoder().encode(text), () => null);
+        const archive = await rig.archive(), { targets } = config;
         using real = openTarget("a", targets.get("a")!, { ...archive, runtimeDir: rig.place.dir });
-        Object.assign(archive.targets.get("a")!, { locations: real.locations });
+        const { locations } = asSeenFromHere(real, config);
+        Object.assign(archive.targets.get("a")!, { locations });
         return (await archiveStatus(archive)).imports[0].neededFor;
       };
       assert.equal(await needWith('directory = "@/src2"'), null);
       assert.equal(await needWith('directory = "@/src/archive"'), "holds_target");
       assert.equal(await needWith('directory = "@/link"'), "holds_target");
       assert.equal(await needWith('directory = "@/src2"\nencrypt = "@/link/key"'), "holds_target");
+      const tapes = 'drives = ["@/nst0"]\nchanger = "@/sg0"\nbarcodes = ["A*"]';
+      assert.equal(await needWith(`${tapes}\nencrypt = "@/link/key"`), "holds_target");
       await rewrite(rig, () => ({ name: "http://127.0.0.1:9/old" }));
       const bucket = (path: string) => `s3 = "http://127.0.0.1:9/${path}"\ncredentials = "@/keys"`;
       assert.equal(await needWith(bucket("old/archive")), "holds_target");
