@@ -3,7 +3,7 @@
  * ancestors, and gives the leaves in key order. Leaves are read in batches, in device order; while
  * one batch is worked on, the next is being read if the device can do that.
  *
- * A walk may be for a range of keys. Then it claims and verifies the blocks whose lower bound lies
+ * A walk may be for a range of keys. Then it claims and verifies the blocks whose span begins
  * in its range; those that reach into it from before belong to the walk of an earlier range and are
  * only used. All ranges together do to each block what one walk does.
  *
@@ -82,6 +82,22 @@ export interface Parent {
   readonly hi: Key;
 }
 
+/**
+ * A block's bounds, confined to those of all its ancestors. Only below a damaged parent do the two differ.
+ * A span is never empty, so each block belongs to one range whose walk also enters its ancestors.
+ */
+interface Span {
+  readonly first: Key;
+  readonly last: Key;
+}
+
+const ALL_KEYS: Span = { first: Key.ZEROS, last: Key.ONES };
+
+function clamp(key: Key, { first, last }: Span): Key {
+  if (key.compare(first) < 0) return first;
+  return key.compare(last) > 0 ? last : key;
+}
+
 /** A leaf: its buffer is good until the next call of `next`. */
 export interface Leaf {
   blkno: number;
@@ -89,6 +105,8 @@ export interface Leaf {
   /** Offsets of the items to believe, in key order. */
   readonly order: Uint16Array;
   nr: number;
+  /** No search finds an item outside it. */
+  span: Span;
   /** Read whole and found right. */
   sound: boolean;
   /** Of this walk's range, not used from before it. */
@@ -103,6 +121,7 @@ interface Frame {
   level: number;
   lo: Key;
   hi: Key;
+  span: Span;
   rightSpine: boolean;
   /** Lower bound of the next child. */
   childLo: Key;
@@ -112,6 +131,7 @@ interface LeafRef {
   readonly ref: Ref;
   readonly lo: Key;
   readonly hi: Key;
+  readonly span: Span;
   readonly rightSpine: boolean;
   /** Of this walk's range. */
   readonly owned: boolean;
@@ -212,8 +232,8 @@ export class TreeWalk {
       if (owned) report.add("root-height", { what: spec.what, height, blkno });
       return;
     }
-    const rightSpine = !spec.subtree;
-    const ref = { ref: toRef(root.ref), lo: Key.ZEROS, hi: Key.ONES, rightSpine, owned };
+    const rightSpine = !spec.subtree, span = ALL_KEYS;
+    const ref = { ref: toRef(root.ref), lo: Key.ZEROS, hi: Key.ONES, span, rightSpine, owned };
     if (height === 1) this.#refs.push(ref);
     else this.#enter(ref, height - 1);
   }
@@ -229,6 +249,7 @@ export class TreeWalk {
       level,
       lo: at.lo,
       hi: at.hi,
+      span: at.span,
       rightSpine: at.rightSpine,
       childLo: at.lo,
     };
@@ -239,6 +260,7 @@ export class TreeWalk {
     frame.level = level;
     frame.lo = at.lo;
     frame.hi = at.hi;
+    frame.span = at.span;
     frame.childLo = at.lo;
     frame.rightSpine = at.rightSpine;
     frame.index = 0;
@@ -332,7 +354,7 @@ export class TreeWalk {
 
   #lend(at: LeafRef, level: number): void {
     const { range } = this.#spec;
-    if (range === undefined || range.to === null || at.hi.compare(range.to) < 0) return;
+    if (range === undefined || range.to === null || at.span.last.compare(range.to) < 0) return;
     range.lending.push(this.#token(at, level));
   }
 
@@ -404,17 +426,18 @@ export class TreeWalk {
     frame.childLo = key.inc();
     if (spec.from !== undefined && key.compare(spec.from) < 0) return;
     const hi = last ? frame.hi : key, { range } = spec;
+    const span = { first: clamp(lo, frame.span), last: clamp(hi, frame.span) };
     if (range !== undefined) {
-      if (hi.compare(range.from) < 0) return;
-      if (range.to !== null && lo.compare(range.to) >= 0) {
+      if (span.last.compare(range.from) < 0) return;
+      if (range.to !== null && span.first.compare(range.to) >= 0) {
         frame.index = frame.nr;
         return;
       }
     }
     if (itemValLen(b, item) !== 16) return; // Reported by the block's check.
     const val = itemVal(b, item), v = viewOf(val);
-    const ref = rawRef(v, 0);
-    const at = { ref, lo, hi, rightSpine: frame.rightSpine && last, owned: this.#owns(lo) };
+    const ref = rawRef(v, 0), owned = this.#owns(span.first);
+    const at = { ref, lo, hi, span, rightSpine: frame.rightSpine && last, owned };
     if (frame.level > 1) {
       this.#enter(at, frame.level - 1);
       return;
@@ -460,7 +483,7 @@ export class TreeWalk {
     if (leaf === undefined) {
       const buf = batch.window.subarray(slot * LG_SIZE, (slot + 1) * LG_SIZE);
       const order = new Uint16Array(MAX_ITEMS);
-      leaf = { blkno: 0, b: rawBlock(buf), order, nr: 0, sound: true, owned: true };
+      leaf = { blkno: 0, b: rawBlock(buf), order, nr: 0, span: at.span, sound: true, owned: true };
       batch.leaves[slot] = leaf;
     }
     this.#broken = batch.reading.unreadable(slot)
@@ -477,6 +500,7 @@ export class TreeWalk {
     }
     const nr = this.#scan(leaf.b, at, 0, this.#broken, leaf.order);
     leaf.blkno = at.ref.blkno;
+    leaf.span = at.span;
     leaf.sound = this.#sound;
     leaf.owned = at.owned;
     leaf.nr = leaf.b.v.getUint8(40) === 0 ? nr : 0;

@@ -186,14 +186,15 @@ export class UnitRunner {
   }
 }
 
-/** Drops the items of a leaf that belong to other units. */
+/** Drops the items of a leaf that belong to other units, or that a damaged parent hides. */
 function cut(leaf: Leaf, from: Key, to: Key | null): void {
-  const { v } = leaf.b, { order } = leaf;
+  const { v } = leaf.b, { order, span } = leaf;
+  const compare = (i: number, key: Key) => compareKeyAt(v, (order[i] as number) + KEY, key);
+  const isBefore = (i: number) => compare(i, from) < 0 || compare(i, span.first) < 0;
+  const isBeyond = (i: number) => (to !== null && compare(i, to) >= 0) || compare(i, span.last) > 0;
   let first = 0, end = leaf.nr;
-  while (first < end && compareKeyAt(v, (order[first] as number) + KEY, from) < 0) first++;
-  while (to !== null && end > first && compareKeyAt(v, (order[end - 1] as number) + KEY, to) >= 0) {
-    end--;
-  }
+  while (first < end && isBefore(first)) first++;
+  while (end > first && isBeyond(end - 1)) end--;
   if (first > 0) order.copyWithin(0, first, end);
   leaf.nr = end - first;
 }

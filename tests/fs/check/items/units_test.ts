@@ -116,9 +116,11 @@ Deno.test("units: the report is the same whoever does them", () => {
 });
 
 Deno.test("units: how many there are changes nothing of what is found", () => {
-  const all = everyDamage();
-  for (let i = 0; i < all.length; i += LONG ? 1 : 151) {
-    const damage = all[i] as Damage;
+  // A wrong zone in a parent's key puts whole subtrees outside the bounds of their ancestors.
+  const chosen = everyDamage().filter(({ name }, i) =>
+    LONG || i % 151 === 0 || name.includes("parent btree_item.key.zone")
+  );
+  for (const damage of chosen) {
     const whole = checkVolume(damaged(damage), sample.data, { unitLeaves: Infinity });
     const parts = checkVolume(damaged(damage), sample.data, { unitLeaves: 1, unitWords: 1 });
     assert.deepEqual(codes(parts), codes(whole), damage.name);
