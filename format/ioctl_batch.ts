@@ -12,8 +12,10 @@
  *                      cursor:  u32 LINKS, XATTRS, EXTENTS or END, and two u64; at first LINKS, 0, 0
  *     READ_FILES       request: u64 ino, u64 data_version, u32 size
  *                      output:  a u32 errno for each, then `size` bytes for each
- *     CHANGE_INODES    request: u64 ino, u32 RELEASES | STAGES | FREES_BEHIND_END | SPARES_WRITERS | RANGED,
- *                               u64 data_version to release, with RANGED u64 offset and length in whole blocks,
+ *     CHANGE_INODES    request: u64 ino, u32 RELEASES | STAGES | FREES_BEHIND_END | SPARES_WRITERS | RANGED |
+ *                               UNLESS_ADDED, u64 data_version to release,
+ *                               with RANGED u64 offset and length in whole blocks,
+ *                               with UNLESS_ADDED bytes prefix, u32 known attributes and their bytes name,
  *                               with STAGES u64 data_version and bytes data, u32 attributes to set,
  *                               their bytes name and bytes value, u32 attributes to remove, their bytes name
  *                      output:  a u32 errno for each
@@ -50,9 +52,10 @@ export const MEASURES = 0x80;
 export const RELEASES = 1, STAGES = 2, FREES_BEHIND_END = 4;
 /**
  * Further ones, which only mounts with READ_WRITER_MAPS take. The first makes the change fail with EBUSY
- * if the file is open for writing on any mount. The second limits its release to a range of bytes.
+ * if the file is open for writing on any mount. The second limits its release to a range of bytes. The
+ * third makes its release fail with EEXIST if the file has an attribute with the prefix that is not known.
  */
-export const SPARES_WRITERS = 8, RANGED = 16;
+export const SPARES_WRITERS = 8, RANGED = 16, UNLESS_ADDED = 32;
 
 /** Flag of MAKE_INODES: each request ends with the file's data, which is empty or has all of its size. */
 export const WITH_DATA = 1;

@@ -5,7 +5,7 @@
  * Invariant: steps are taken in the order of the input, so none is durable before an earlier one.
  */
 
-import { EINVAL } from "../../format/errno.ts";
+import { EEXIST, EINVAL } from "../../format/errno.ts";
 import {
   type BatchReader,
   FREES_BEHIND_END,
@@ -13,6 +13,7 @@ import {
   RELEASES,
   SPARES_WRITERS,
   STAGES,
+  UNLESS_ADDED,
 } from "../../format/ioctl_batch.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import { parseTags, TAG_HIDE } from "../../format/xattr_tags.ts";
@@ -24,7 +25,8 @@ import { MAX_BLOCK } from "../ops/extents.ts";
 import { inLanes } from "../ops/lanes.ts";
 import { type BlockRange, blocksIn, freeBehindEnd, release } from "../ops/release.ts";
 import { stage } from "../ops/stage.ts";
-import { changeXattrQuietly } from "../ops/xattr.ts";
+import { changeXattrQuietly, visitXattrs } from "../ops/xattr.ts";
+import { sameBytes } from "../ops/xattr_items.ts";
 import { attempt, errnoTable, numberedInode, receiveBatch } from "./batch.ts";
 import {
   type IoctlReply,
@@ -38,7 +40,7 @@ interface Contents {
   readonly data: Uint8Array;
 }
 
-type Release = Pick<BlockRange, "first" | "last" | "dataVersion">;
+type Release = Pick<BlockRange, "first" | "last" | "dataVersion" | "precondition">;
 
 /** A release, a stage, freeing, or an attribute; the value null removes it. */
 type Step = Release | Contents | "free behind end" | {
@@ -52,21 +54,43 @@ interface Change {
   readonly steps: readonly Step[];
 }
 
-const ALL_FLAGS = RELEASES | STAGES | FREES_BEHIND_END | SPARES_WRITERS | RANGED;
+const ALL_FLAGS = RELEASES | STAGES | FREES_BEHIND_END | SPARES_WRITERS | RANGED | UNLESS_ADDED;
 const ALL_BLOCKS = { first: 0, last: MAX_BLOCK };
+
+/** Fails with EEXIST if the file has an attribute that begins with `prefix` and is not `known`. */
+function requireNoneAdded(prefix: Uint8Array, known: Uint8Array[]): Release["precondition"] {
+  // Each new attribute takes an id, so the later steps of a release seldom have to read them all again.
+  let checkedAtId: number | null = null;
+  return (op, fs, { ino, inode: { nextXattrId } }) => {
+    if (nextXattrId === checkedAtId) return;
+    visitXattrs(op, fs, ino, 0, 0, ({ name }) => {
+      const hasPrefix = sameBytes(name.subarray(0, prefix.length), prefix);
+      if (hasPrefix && !known.some((one) => sameBytes(one, name))) throw errnoError(EEXIST);
+      return true;
+    });
+    checkedAtId = nextXattrId;
+  };
+}
+
+function decodePrecondition(input: BatchReader): Release["precondition"] {
+  const prefix = input.bytes(), known: Uint8Array[] = [];
+  for (let n = input.u32(); n > 0; n--) known.push(input.bytes());
+  return requireNoneAdded(prefix, known);
+}
 
 function decode(input: BatchReader): Change {
   const ino = input.u64(), flags = input.u32(), dataVersion = input.big();
   if (flags > ALL_FLAGS) throw errnoError(EINVAL);
   const blocks = (flags & RANGED) !== 0 ? blocksIn(input.big(), input.big()) : ALL_BLOCKS;
   if (blocks === null || blocks.last < blocks.first) throw errnoError(EINVAL);
+  const precondition = (flags & UNLESS_ADDED) !== 0 ? decodePrecondition(input) : undefined;
   const name = () => {
     const bytes = input.bytes();
     // A malformed name has all bits, and fails in its turn.
     if ((parseTags(bytes) & TAG_HIDE) === 0 || bytes.includes(0)) throw errnoError(EINVAL);
     return bytes;
   };
-  const steps: Step[] = (flags & RELEASES) !== 0 ? [{ ...blocks, dataVersion }] : [];
+  const steps: Step[] = (flags & RELEASES) !== 0 ? [{ ...blocks, dataVersion, precondition }] : [];
   if ((flags & STAGES) !== 0) steps.push({ dataVersion: input.big(), data: input.bytes() });
   if ((flags & FREES_BEHIND_END) !== 0) steps.push("free behind end");
   for (let n = input.u32(); n > 0; n--) steps.push({ name: name(), value: input.bytes() });

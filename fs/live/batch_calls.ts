@@ -28,6 +28,7 @@ import {
   RELEASES,
   SPARES_WRITERS,
   STAGES,
+  UNLESS_ADDED,
   XATTRS,
 } from "../../format/ioctl_batch.ts";
 import { Inode } from "../../format/items.ts";
@@ -282,12 +283,14 @@ async function readWriterMaps(root: Descriptor, groups: readonly number[]): Prom
 }
 
 /** At most. */
-function bytesOfChange({ range, stage, set = [], remove = [] }: InodeChange): number {
+function bytesOfChange({ range, unlessAdded, stage, set = [], remove = [] }: InodeChange): number {
   const bytesOf = (name: string, value = "") =>
     HIDDEN.test(name) ? 8 + 3 * (name.length + value.length) : Infinity;
   let bytes = REQUEST_BYTES + (range ? 16 : 0) + (stage === undefined ? 0 : 12 + stage.data.length);
   for (const [name, value] of set) bytes += bytesOf(name, value);
   for (const name of remove) bytes += bytesOf(name);
+  if (unlessAdded === undefined) return bytes;
+  for (const name of [unlessAdded.prefix, ...unlessAdded.known]) bytes += bytesOf(name);
   return bytes;
 }
 
@@ -299,11 +302,16 @@ async function change(
   const input = writer(changes.reduce((sum, one) => sum + bytesOfChange(one), 0));
   for (const one of changes) {
     const { ino, release, range, stage, freeBehindEnd, set = [], remove = [] } = one;
+    const unlessAdded = seesWriters ? one.unlessAdded : undefined;
     const flags = (release === undefined ? 0 : RELEASES) | (stage === undefined ? 0 : STAGES) |
       (freeBehindEnd ? FREES_BEHIND_END : 0) | (range ? RANGED : 0) |
-      (one.sparesWriters && seesWriters ? SPARES_WRITERS : 0);
+      (one.sparesWriters && seesWriters ? SPARES_WRITERS : 0) | (unlessAdded ? UNLESS_ADDED : 0);
     input.u64(ino).u32(flags).big(release ?? 0n);
     if (range) input.u64(range.offset).u64(range.length);
+    if (unlessAdded) {
+      input.text(unlessAdded.prefix).u32(unlessAdded.known.length);
+      for (const name of unlessAdded.known) input.text(name);
+    }
     if (stage !== undefined) input.big(stage.dataVersion).bytes(stage.data);
     input.u32(set.length);
     for (const [name, value] of set) input.text(name).text(value);

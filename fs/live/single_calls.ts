@@ -6,7 +6,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, ENODATA, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
+import { EEXIST, EINVAL, ENODATA, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
 import {
   AT_EMPTY_PATH,
   AT_FDCWD,
@@ -25,6 +25,7 @@ import { collect, referringEntries } from "./finding.ts";
 import {
   type Allocation,
   type FileVersion,
+  hasAdded,
   type InodeChange,
   type InodeFields,
   type InodeInfo,
@@ -160,7 +161,7 @@ async function readWhole(
 
 async function change(
   inodes: InodeOpener,
-  { ino, release, range, stage, freeBehindEnd, set = [], remove = [] }: InodeChange,
+  { ino, release, range, unlessAdded, stage, freeBehindEnd, set = [], remove = [] }: InodeChange,
 ): Promise<null> {
   await using found = await inodes.locate(ino);
   if (release !== undefined) {
@@ -173,6 +174,9 @@ async function change(
       await open.version();
     }
     await using file = await found.file.reopen(O_WRONLY);
+    if (unlessAdded && hasAdded(unlessAdded, await collect(file.hiddenXattrNames()))) {
+      throw new FsError(EEXIST, `inode ${ino} has a new attribute`);
+    }
     await file.release({ dataVersion: release, ...range });
     // Releasing no bytes checks nothing.
     if ((await file.statMore()).dataVersion !== release) {

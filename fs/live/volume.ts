@@ -103,6 +103,11 @@ export interface InodeChange {
   readonly release?: bigint;
   /** Limits that release to these whole blocks. */
   readonly range?: Range;
+  /**
+   * That release fails with EEXIST if the file has a hidden attribute that begins with `prefix` and is not
+   * `known`. The module's mounts are asked just before the release, and those of 0.3 not at all.
+   */
+  readonly unlessAdded?: { readonly prefix: string; readonly known: readonly string[] };
   /** Stages all of a small file, as `VolumeFile.stage` does. */
   readonly stage?: { readonly dataVersion: bigint; readonly data: Uint8Array };
   /** Frees the blocks behind the file's end. EOPNOTSUPP unless the volume `canFreeBehindEnd`. */
@@ -111,6 +116,12 @@ export interface InodeChange {
   /** An attribute that is not there is no error. */
   readonly remove?: readonly string[];
 }
+
+/** Whether a file that has attributes of these names fails the condition. */
+export const hasAdded = (
+  { prefix, known }: NonNullable<InodeChange["unlessAdded"]>,
+  names: Iterable<string>,
+): boolean => [...names].some((name) => name.startsWith(prefix) && !known.includes(name));
 
 /** Applied in this order; what is absent stays. */
 export interface InodeFields {

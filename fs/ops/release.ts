@@ -38,6 +38,8 @@ export interface BlockRange {
   readonly caller: Caller;
   /** Each step of a release fails with EBUSY if the file is open for writing on any mount. */
   readonly sparesWriters?: boolean;
+  /** Each step of a release calls it under the file's lock, and frees nothing if it throws. */
+  readonly precondition?: ((op: Op, fs: Fs, h: InodeHandle) => void) | undefined;
 }
 
 type Freeing = Pick<BlockRange, "ino" | "caller" | "sparesWriters">;
@@ -105,6 +107,7 @@ function releaseStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   const h = getVersion(op, fs, range);
   if (h.inode.isTruncating) return "finish truncate";
   if (range.sparesWriters) fs.writers.requireNone(op, h.lock, h.ino);
+  range.precondition?.(op, fs, h);
   // Unlike the reference, we make nothing offline behind the end: it could never be staged, and
   // readers of the last bytes would wait for ever.
   const end = blocksOf(h.inode.size);

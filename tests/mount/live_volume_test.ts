@@ -361,6 +361,24 @@ print(flush=True); sys.stdin.read()`;
     assert.deepEqual([head.xattrs.has(HIDDEN), stale.xattrs.has(HIDDEN)], [true, false]);
   },
 
+  async "a release spares a file that has got an attribute with the given prefix"(m) {
+    const { ino, dataVersion } = await written(m, "spared", random(8192));
+    const prefix = `${HIDDEN}.`, [first, second] = [`${prefix}1`, `${prefix}12`];
+    await m.change([{ ino, set: [[HIDDEN, ""], [first, ""], [second, ""]] }]);
+    const release = async (known: string[], more = {}) => {
+      const unlessAdded = { prefix, known };
+      const failures = await m.change([{ ino, release: dataVersion, unlessAdded, ...more }]);
+      const { onlineBlocks, xattrs } = await describe(m, ino);
+      return [...errnos(failures), onlineBlocks, xattrs.has(HIDDEN)];
+    };
+    const range = { offset: 4096, length: 4096 }, remove = [HIDDEN];
+    assert.deepEqual(await release([], { remove }), [E.EEXIST, 2, true]);
+    assert.deepEqual(await release([first], { range }), [E.EEXIST, 2, true]);
+    assert.deepEqual(await release([first, second], { range }), [0, 1, true]);
+    await m.change([{ ino, remove: [first] }]);
+    assert.deepEqual(await release([first, second], { remove }), [0, 0, false]);
+  },
+
   async "allocated blocks are measured, and those behind the end freed"(m, v) {
     const blocksOf = async (ino: number) => {
       const [found] = await m.measure([ino]);

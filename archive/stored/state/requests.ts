@@ -112,6 +112,11 @@ const holdersOf = (info: InodeInfo): number[] =>
   [...info.xattrs.keys()].flatMap((name) => name.startsWith(HOLD) ? +name.slice(HOLD.length) : [])
     .filter((record) => heldVersionOf(info, record) === `${info.dataVersion}`);
 
+/** For a release, which must fail if the file has got a hold since `info` was read. */
+export const knownHolds = (info: InodeInfo) => (
+  { prefix: HOLD, known: [...info.xattrs.keys()].filter((name) => name.startsWith(HOLD)) }
+);
+
 /** The requests that hold each of the files now, or why that is not known. Without holds, no call. */
 export async function holdLookup(archive: Archive, infos: readonly InodeInfo[]) {
   const inos = [...new Set(infos.flatMap(holdersOf))], now = archive.clock.now();

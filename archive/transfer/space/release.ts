@@ -8,10 +8,12 @@
  * - Unless it is forced, it also needs a rule that allows it, and to know that no pin covers the file.
  * - Unless it is forced, it spares a file that is open for writing. The volume checks that as it releases;
  *   asking beforehand only saves work, and tells what could be freed.
+ * - Unless it is forced, it spares a file that has got a hold since it was described. The volume checks that
+ *   too, since the request may have found the file online and be done before the release happens.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
-import { EAGAIN, EBUSY, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
+import { EAGAIN, EBUSY, EEXIST, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeChange, InodeInfo, Position, Range, Volume } from "../../../fs/live/volume.ts";
@@ -36,6 +38,7 @@ import {
   pinLookup,
 } from "../../stored/state/pins.ts";
 import { FOREVER, HELD, RELEASABLE, START, TO_COPY } from "../../stored/state/queues.ts";
+import { knownHolds } from "../../stored/state/requests.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { safetyOf } from "../../stored/copies/safety.ts";
@@ -182,6 +185,7 @@ export async function releaseBatch(
     bytes -= spaceOf(file);
     if (failure.errno === ESTALE) tell(outcome(file, "later", "it is being changed"));
     else if (failure.errno === EBUSY) tell(leftToWriter(file));
+    else if (failure.errno === EEXIST) tell(outcome(file, "later", "it has just been requested"));
     else if (failure.errno !== ENOENT) tell(outcome(file, "failed", failure.message));
   });
   countFreed(agent, bytes);
@@ -198,17 +202,18 @@ async function release(
   { volume }: Agent,
   files: readonly Subject[],
   pinsOf: (file: Subject) => Pins,
-  sparesWriters: boolean,
+  isUnforced: boolean,
 ): Promise<(FsError | null)[]> {
   const failures = await volume.change(files.map((file) => {
     const { ino, dataVersion, size } = file.info, remove = RELEASABLE.entriesOf(file.info);
+    const guards = isUnforced && { sparesWriters: true, unlessAdded: knownHolds(file.info) };
     if (headOf(file).length > 0) {
       const range = without([blocksOf({ offset: 0, bytes: size })], [headOf(file)]).at(0);
       // The volume does that by itself only for a file that has no online block left.
       const freeBehindEnd = volume.canFreeBehindEnd;
       return {
         ino,
-        sparesWriters,
+        ...guards,
         ...range && { release: dataVersion, range },
         freeBehindEnd,
         remove,
@@ -220,7 +225,7 @@ async function release(
     // A pin that the file has left must stage it again if it comes back.
     if (isUnpinned(pins) && HELD.has(file.info)) remove.push(...HELD_NAMES);
     const set = ids.length > 0 ? heldEntries(ids) : [];
-    return { ino, sparesWriters, release: dataVersion, set, remove };
+    return { ino, ...guards, release: dataVersion, set, remove };
   }));
   await volume.sync();
   if (!failures.some((e) => e?.errno === ENOSPC)) return failures;
@@ -231,7 +236,7 @@ async function release(
   );
 }
 
-/** `kept` is sorted. ESTALE: the file has changed. EBUSY: see `InodeChange.sparesWriters`. */
+/** `kept` is sorted. ESTALE: the file has changed. EBUSY, EEXIST: see `InodeChange`. */
 async function releaseExcept(
   volume: Volume,
   { info }: Subject,
@@ -240,8 +245,9 @@ async function releaseExcept(
 ) {
   await using open = await volume.open(info.ino);
   if (await open.version() !== info.dataVersion) throw new FsError(ESTALE, "it was changed");
+  const guards = { sparesWriters, unlessAdded: knownHolds(info) };
   for (const range of without([blocksOf({ offset: 0, bytes: info.size })], kept)) {
-    await changeOne(volume, { ino: info.ino, sparesWriters, release: info.dataVersion, range });
+    await changeOne(volume, { ino: info.ino, ...guards, release: info.dataVersion, range });
   }
 }
 
@@ -281,7 +287,7 @@ export async function releaseAround(agent: Agent, file: Subject, kept: Range): P
   const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];
   const sparesWriters = canBeWritten(file) || await hasReservation(agent, file);
   await releaseExcept(volume, file, [head, ...rest], sparesWriters)
-    .catch(nullFor(EBUSY));
+    .catch(nullFor(EBUSY, EEXIST));
   await volume.sync();
   const freed = info.onlineBlocks - (await describeOne(volume, info.ino)).onlineBlocks;
   countFreed(agent, Math.max(0, freed) * SM_SIZE);

@@ -28,7 +28,7 @@ import type {
   WholeInode,
   XattrTotal,
 } from "../../../fs/live/volume.ts";
-import { EVERYWHERE, valueOf } from "../../../fs/live/volume.ts";
+import { EVERYWHERE, hasAdded, valueOf } from "../../../fs/live/volume.ts";
 import { survivable } from "../../../archive/base/errors.ts";
 import { isDirectory, isFile } from "../../../archive/stored/state/inodes.ts";
 import {
@@ -150,16 +150,24 @@ function fileOf(disk: ModelDisk, call: Call, ino: number): VolumeFile {
 async function change(
   disk: ModelDisk,
   call: Call,
-  { ino, sparesWriters, release, range, stage, freeBehindEnd, set, remove }: InodeChange,
+  { ino, sparesWriters, release, range, unlessAdded, stage, freeBehindEnd, set, remove }:
+    InodeChange,
 ) {
   const freeing: Call = (what, act) =>
     call(what, () => {
       if (sparesWriters && disk.openForWriting.has(ino)) throw errnoError(EBUSY);
       return act();
     });
-  if (release !== undefined && range) await fileOf(disk, freeing, ino).release(release, range);
+  const releasing: Call = (what, act) =>
+    freeing(what, () => {
+      if (unlessAdded && hasAdded(unlessAdded, disk.get(ino).xattrs.keys())) {
+        throw errnoError(EEXIST);
+      }
+      return act();
+    });
+  if (release !== undefined && range) await fileOf(disk, releasing, ino).release(release, range);
   else if (release !== undefined) {
-    await freeing("release", () => {
+    await releasing("release", () => {
       for (const nr of ofVersion(disk, ino, release).blocks.keys()) {
         disk.edit(ino).blocks.set(nr, OFFLINE);
       }

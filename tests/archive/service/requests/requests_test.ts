@@ -8,6 +8,7 @@ import { agentOf } from "../../../../archive/transfer/agent.ts";
 import { MOST_FILES, MOST_REQUESTS } from "../../../../archive/service/requests/limits.ts";
 import { RequestService } from "../../../../archive/service/requests/service.ts";
 import { VolumeRequests } from "../../../../archive/service/requests/volume_requests.ts";
+import { releasePass } from "../../../../archive/transfer/space/release.ts";
 import { StageQueue } from "../../../../archive/transfer/stage/queue.ts";
 import { Stager } from "../../../../archive/transfer/stage/stager.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
@@ -94,6 +95,26 @@ Deno.test("a hold is for the contents that were asked for, however much is writt
   const { kinds } = await spaceStatus(await rig.archive());
   assert.deepEqual(kinds.map(({ kind, bytes }) => [kind, bytes]), [["pinned", SIZE]]);
 });
+
+for (const way of ["a command", "the watermarks"]) {
+  Deno.test(`a request that is served at any step of a release by ${way} keeps its files`, async () => {
+    for (let nth = 1, hasRun = true; hasRun; nth++) {
+      const { rig, online, user } = await released(["asked", "other"]);
+      await rig.stage();
+      rig.now += HOUR;
+      rig.set({ release: { above: 0, downTo: 0 } });
+      hasRun = false;
+      rig.before(/./, async () => {
+        const id = await user.ask(["asked"]), agent = agentOf(await openArchive(rig.env()));
+        await new RequestService(agent, new Stager(agent)).serveOnce();
+        hasRun = true;
+        assert.equal((await user.status(id)).state, "done");
+      }, nth);
+      await (way === "a command" ? rig.release() : releasePass(agentOf(await rig.archive())));
+      assert.deepEqual(online(), hasRun ? ["asked"] : [], `step ${nth}`);
+    }
+  });
+}
 
 Deno.test("a request that is done names the files that are not online any more", async () => {
   const { rig, files, user } = await released(["written", "let go", "removed", "same"]);
