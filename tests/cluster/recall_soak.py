@@ -5,12 +5,13 @@ its place and counts its writes. A read must see at least the write that had end
 and at most the one that had begun when it ended.
 """
 
-import array, collections, errno, mmap, os, random, signal, sys, time
+import array, collections, errno, mmap, os, random, signal, sys, tempfile, time
 from recall_calls import *
 
 SECONDS, PAUSE, MOUNTS = float(sys.argv[1]), float(sys.argv[2]) / 1000, sys.argv[3:]
 FILES, WORKERS, SLOT, SLOTS, BLOCK = 6, 8, 1024, 128, 4096
 SIZE = SLOT * SLOTS
+HISTORY_LINES = 500
 
 
 def shared(words):
@@ -19,10 +20,32 @@ def shared(words):
 
 begun, ended = [shared(SLOTS) for _ in range(FILES)], [shared(SLOTS) for _ in range(FILES)]
 calls, stopping = shared(WORKERS), shared(1)
+# A run cannot be repeated, so a failure has to tell what led to it. Each file has its own history.
+histories = [tempfile.TemporaryFile("a+b", buffering=0) for _ in range(FILES)]
 
 
 def contents(file, slot, count):
     return bytearray(array.array("Q", [(1 + file * SLOTS + slot) << 32 | count]) * (SLOT // 8))
+
+
+def count_in(word, file, slot):
+    return word - ((1 + file * SLOTS + slot) << 32)
+
+
+def record(file, event):
+    histories[file].write(f"{time.monotonic():.4f} pid {os.getpid()}: {event}\n".encode())
+
+
+def explain(file, slot):
+    """The file's last events, and the slot as each mount has stored it: lost, or only cached wrongly?"""
+    history = histories[file].fileno()
+    lines = os.pread(history, os.fstat(history).st_size, 0).decode().splitlines()[-HISTORY_LINES:]
+    for mount in MOUNTS:
+        fd = os.open(f"{mount}/{file}", os.O_RDONLY | os.O_DIRECT)
+        (word,) = array.array("Q", os.pread(fd, 8, slot * SLOT))
+        lines.append(f"O_DIRECT on {mount} reads {count_in(word, file, slot)}")
+        os.close(fd)
+    return "\n".join(lines)
 
 
 def check(file, first, slots, read, how):
@@ -31,8 +54,10 @@ def check(file, first, slots, read, how):
     assert len(data) == slots * SLOT, f"{how}: {len(data)} bytes of {slots * SLOT}"
     for i, slot in enumerate(range(first, first + slots)):
         for word in set(array.array("Q", data[i * SLOT : (i + 1) * SLOT])):
-            count, most = word - ((1 + file * SLOTS + slot) << 32), begun[file][slot]
-            assert least[slot] <= count <= most, f"{how} {file}:{slot}: {count}, not {least[slot]}..{most}"
+            count, most = count_in(word, file, slot), begun[file][slot]
+            assert least[slot] <= count <= most, (
+                f"{how} {file}:{slot}: {count}, not {least[slot]}..{most}\n{explain(file, slot)}"
+            )
 
 
 class Open:
@@ -41,7 +66,7 @@ class Open:
     def __init__(self, path, aio):
         self.access = random.choice([os.O_RDONLY, os.O_RDWR, os.O_RDWR, os.O_WRONLY])
         self.fd = os.open(path, self.access | random.choice([0, 0, os.O_DIRECT]))
-        self.aio, self.map = aio, None
+        self.path, self.aio, self.map = path, aio, None
         self.reads, self.writes = [self.pread, self.aio_read], [self.pwrite, self.aio_write]
         if self.access == os.O_WRONLY or random.random() < 0.5:
             return
@@ -87,13 +112,19 @@ class Open:
 def step(nr, file, opened):
     if opened.access == os.O_RDONLY or (opened.access == os.O_RDWR and random.random() < 0.5):
         first, read = random.randrange(SLOTS), random.choice(opened.reads)
-        return check(file, first, random.randint(1, min(24, SLOTS - first)), read, read.__name__)
+        slots = random.randint(1, min(24, SLOTS - first))
+        record(file, f"{read.__name__} of {slots} slots from {first} by {opened.path}")
+        return check(file, first, slots, read, f"{read.__name__} by {opened.path} of")
     if random.random() < 0.05:
+        record(file, f"ftruncate by {opened.path}")
         return os.ftruncate(opened.fd, SIZE + random.randrange(2 * BLOCK))
     slot = random.randrange(nr, SLOTS, WORKERS)
     count = begun[file][slot] = begun[file][slot] + 1
-    random.choice(opened.writes)(contents(file, slot, count), slot * SLOT)
+    write = random.choice(opened.writes)
+    record(file, f"{write.__name__} of {count} to slot {slot} by {opened.path}")
+    write(contents(file, slot, count), slot * SLOT)
     ended[file][slot] = count
+    record(file, f"slot {slot} is written")
 
 
 def worker(nr):
@@ -139,12 +170,16 @@ def agent():
             with by_number(ino) as f:
                 for at, data in pieces:
                     stage(f.fileno(), copied, at, data)
+            record(inodes.index(ino), f"staged by {f.name}")
             counts["staged"] += 1
         ino = random.choice(inodes)
         if ino not in away and random.random() < 0.25:
             with by_number(ino) as f:
+                record(inodes.index(ino), f"copying by {f.name}")
                 taken = take_offline(f.fileno())
-            counts["released" if taken else "changed before their release"] += 1
+            outcome = "released" if taken else "changed before their release"
+            record(inodes.index(ino), outcome)
+            counts[outcome] += 1
             if taken:
                 away[ino] = taken
         time.sleep(0.02)
@@ -157,7 +192,7 @@ def read_everything():
     for mount in MOUNTS:
         for file in range(FILES):
             with open(f"{mount}/{file}", "rb") as f:
-                check(file, 0, SLOTS, lambda length, _: f.read(length), "the last read of")
+                check(file, 0, SLOTS, lambda length, _: f.read(length), f"the last read on {mount} of")
 
 
 def disturb(workers, archive):

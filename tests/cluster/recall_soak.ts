@@ -26,7 +26,11 @@ export async function recallSoak(hosts: TestHost[], seconds = 600, pauseMs = 10)
   // This one queues its device I/O however fast the device is, so that requests suspend.
   await hosts[1].mount("quorum_slot_nr=1,io_method=aio");
   const mounts = hosts.map((host) => host.mnt);
-  const said = await python(hosts[0], "recall_soak.py", `${seconds}`, `${pauseMs}`, ...mounts);
+  const args = [`${seconds}`, `${pauseMs}`, ...mounts];
+  const said = await python(hosts[0], "recall_soak.py", ...args).catch(async (e) => {
+    for (const host of hosts) console.log(`the log of ${host.mnt}:\n${await host.log()}`);
+    throw e;
+  });
   for (const host of hosts) assert.doesNotMatch(await host.log(), / error: /);
   await leaveClean(hosts);
   return said;
