@@ -9,6 +9,8 @@
  * - An invalidation is put off for a busy holder's tenure (lock_tenure.ts) and while the kernel keeps
  *   names under the lock; neither waits for a lock. Then the lock is closed (`openMode`): only
  *   operations that hold it already, and kernel page write-out, may pin it in what it loses.
+ * - The mode of an inode lock is lowered only after the front has given up its caches while the lock
+ *   was closed throughout (`reopen`).
  * - A lock without mode, users, waiters and messages does not exist (is not in the maps).
  * - Items are cached only under locks that are not NULL (item_cache.ts).
  */
@@ -565,26 +567,27 @@ export class LockClient {
     this.#serve(lock);
   }
 
-  /** The front gives up what it caches under the lock; nobody uses what goes. */
-  async #takeBack(lock: ClusterLock, next: number): Promise<void> {
-    do {
-      lock.reopened = false;
-      const last = lock.firstIno + INODE_GROUP_SIZE - 1;
-      const done = this.hooks.onInvalidateInodes(lock.firstIno, last, next);
-      if (done !== undefined) await done;
-      lock.openMode = reduced(lock.mode, next);
-      while (!this.#vacated(lock, next)) {
-        await new Promise<void>((resolve) => lock.onUnpinned = resolve);
-        lock.onUnpinned = null;
-      }
-    } while (lock.reopened);
+  /**
+   * Closes the lock. Then waits for a user to leave or, if none is left, has the front give up what
+   * it caches. The lock must be closed for that: a page filled meanwhile would outlive the lock.
+   */
+  #takeBackStep(lock: ClusterLock, next: number): void | Promise<void> {
+    lock.openMode = reduced(lock.mode, next);
+    if (!this.#vacated(lock, next)) return new Promise((resolve) => lock.onUnpinned = resolve);
+    lock.reopened = false;
+    const last = lock.firstIno + INODE_GROUP_SIZE - 1;
+    return this.hooks.onInvalidateInodes(lock.firstIno, last, next);
   }
 
   async #work(lock: ClusterLock, inv: Invalidation): Promise<void> {
     const { prev, next } = inv;
     const closedAt = this.clock.now();
     if (!this.#stopped && lock.firstIno >= 0 && lock.mode !== LOCK_NULL) {
-      await this.#takeBack(lock, next);
+      // No await may come between the last check and lowering the mode, or a reopening could.
+      do {
+        await this.#takeBackStep(lock, next);
+        lock.onUnpinned = null;
+      } while (lock.reopened || !this.#vacated(lock, next));
     }
     // Asked for in vain: reading is all that is done here at present.
     if (lock.mode === LOCK_WRITE && !lock.wrote) this.#written.delete(lock.firstIno);

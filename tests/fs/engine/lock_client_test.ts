@@ -184,6 +184,76 @@ Deno.test("a closing lock: new users wait, write-out does not, then it is asked 
   assert.equal(lock.mode, LOCK_READ);
 });
 
+/**
+ * A lock that is being lost, before a front that caches something whenever it has the lock. Only a
+ * pass that begins after the use has ended is sure to take that back.
+ */
+async function losingFront(next: number) {
+  const w = world(), lock = w.locks.inode(5000), pins: LockSet[] = [];
+  w.locks.unpin(await pin(w, [[lock, LOCK_WRITE]]));
+  w.wire.auto = false;
+  let isCached = false, endPass = () => {};
+  w.hooks.onInvalidateInodes = () => {
+    isCached = pins.length > 0;
+    return new Promise((resolve) => endPass = resolve);
+  };
+  const { result } = w.wire.invalidate(lock, LOCK_WRITE, next);
+  const steps = {
+    use: () =>
+      void pin(w, [[lock, LOCK_WRITE]]).then((set) => {
+        pins.push(set);
+        isCached = true;
+      }),
+    unpin: () => pins.splice(0).forEach((set) => w.locks.unpin(set)),
+    reopen: () => w.locks.reopen(5000),
+    endPass: () => endPass(),
+  };
+  const finish = async (what: string) => {
+    for (let i = 0; i < 3; i++) {
+      for (const step of [steps.unpin, steps.endPass]) {
+        await jobs(JOBS_TO_SETTLE);
+        step();
+      }
+    }
+    await jobs(JOBS_TO_SETTLE);
+    assert.ok(result.answer !== null, `the lock is kept after ${what}`);
+    assert.ok(!isCached, `something cached outlives the lock after ${what}`);
+  };
+  return { steps, finish };
+}
+
+const JOBS_TO_SETTLE = 12;
+
+async function jobs(count: number): Promise<void> {
+  for (let i = 0; i < count; i++) await null;
+}
+
+Deno.test("nothing cached outlives a lock, in any order of uses and reopenings", async () => {
+  const names = ["use", "unpin", "reopen", "endPass"] as const, length = 7;
+  for (const next of [LOCK_NULL, LOCK_READ]) {
+    for (let nr = 0; nr < names.length ** length; nr++) {
+      const order = Array.from({ length }, (_, i) => names[nr >> 2 * i & 3]);
+      const { steps, finish } = await losingFront(next);
+      for (const name of order) {
+        steps[name]();
+        await jobs(JOBS_TO_SETTLE);
+      }
+      await finish(order.join(", "));
+    }
+  }
+});
+
+Deno.test("nothing cached outlives a lock that is reopened just as the last pass ends", async () => {
+  for (let delay = 0; delay < JOBS_TO_SETTLE; delay++) {
+    const { steps, finish } = await losingFront(LOCK_NULL);
+    steps.use();
+    steps.endPass();
+    await jobs(delay);
+    steps.reopen();
+    await finish(`${delay} promise jobs`);
+  }
+});
+
 Deno.test("an invalidation right behind the grant comes after it; several are served in order", async () => {
   const w = world();
   w.wire.auto = false;
