@@ -61,14 +61,15 @@ export function transpile(to) {
 
 /**
  * A global install from git without `--install-links` leaves a link to npm's temporary clone, which
- * npm then removes, and reports success.
+ * npm then removes, and reports success. We do not advise that flag: to build the clone, npm starts a
+ * second npm, which inherits `-g` and replaces the directory that the first one is still filling.
  */
 function refuseLinkToClone() {
   const { npm_config_global, npm_config_location, npm_config_install_links } = process.env;
   const isGlobal = npm_config_global === "true" || npm_config_location === "global";
   if (!isGlobal || npm_config_install_links === "true" || !/\/git-clone[^/]*$/.test(ROOT)) return;
   console.error(
-    "scoutfs: to install from git, run: npm install -g --install-links --allow-scripts=scoutfs git+URL",
+    "scoutfs: to install from git, run 'npm pack git+URL', then 'npm install -g' on the file it makes",
   );
   process.exit(1);
 }

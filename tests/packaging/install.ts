@@ -15,6 +15,7 @@ import { MANUAL_HOME } from "../../packaging/documents.ts";
 
 const ROOT = new URL("../..", import.meta.url).pathname;
 const PORT = 26000 + Deno.pid % 900;
+const TARBALL = `scoutfs-${config.version}.tgz`;
 
 const KEY = new TextDecoder().decode(new Deno.Command("age-keygen").outputSync().stdout);
 
@@ -136,24 +137,24 @@ try {
     `cp -a ${system} rpm; rpm --root ${work}/rpm --nodeps -i ${packages}/*.rpm
      ${inside(`${work}/rpm`, MANUAL + USE)}; rm -rf rpm`,
   );
-  const npm = (what: string, from: string): Promise<void> =>
+  const npm = (what: string, getPackage: string): Promise<void> =>
     sh(
       what,
       `export HOME=${work}/home; mkdir -p $HOME prefix
-       npm install -g --install-links --allow-scripts=scoutfs --prefix ${work}/prefix "${from}" >npm.log 2>&1 || { tail npm.log; exit 1; }
-       rm -rf $HOME; mkdir $HOME; cat >use.sh <<'END'
+       { ${getPackage} && npm install -g --prefix ${work}/prefix ./${TARBALL}; } >npm.log 2>&1 || { tail npm.log; exit 1; }
+       rm -rf $HOME ${TARBALL}; mkdir $HOME; cat >use.sh <<'END'
 set -e
 ${manualIn(`${work}/prefix/lib/node_modules/scoutfs`)}${USE}
 END
        export PATH=${work}/prefix/bin:$PATH; unshare -mn --propagation private bash use.sh "scoutfs mount"
        rm -rf prefix`,
     );
-  await npm("npm, from the packed file", `${packages}/scoutfs-${config.version}.tgz`);
-  await npm("npm, from a git URL", `git+file://${ROOT.replace(/\/$/, "")}`);
+  await npm("npm, from the packed file", `cp "${packages}/${TARBALL}" .`);
+  await npm("npm, from a git URL", `npm pack "git+file://${ROOT.replace(/\/$/, "")}"`);
   await sh(
-    "npm, from a git URL without the flags",
+    "npm, from a git URL without packing",
     `if npm install -g --prefix ${work}/prefix git+file://${ROOT} >npm.log 2>&1; then exit 1; fi
-     grep -m1 -o "to install from git, run: .*--install-links.*" npm.log`,
+     grep -m1 -o "to install from git, run 'npm pack.*" npm.log`,
   );
 } finally {
   Deno.removeSync(work, { recursive: true });
