@@ -16,6 +16,8 @@
  * - A server whose writes do not show on our device gets no request except the greeting and a
  *   farewell. This happens when our device is a copy of a volume, since the copy still names the
  *   original's server. A commit from the copy would destroy the original.
+ * - A mount whose mounted-client item is gone without its farewell has been fenced and reclaimed,
+ *   and closes its gate. It checks this while it has no server, and after a device has failed.
  */
 
 import { FormatError } from "../format/bytes.ts";
@@ -41,7 +43,7 @@ import {
 import type { Counters } from "../fs/io/counters.ts";
 import type { Device } from "../fs/io/device.ts";
 import type { Ipv4Addr, Random, Reactor, Stream, TimerId } from "../fs/io/env.ts";
-import { assert, errnoOf, FsError } from "../fs/io/errors.ts";
+import { assert, DeviceError, errnoOf, FsError } from "../fs/io/errors.ts";
 import type { Gate } from "../fs/io/gate.ts";
 import type { FileLockLink, FileLockParty, Pausing, ServerLink } from "../fs/io/link.ts";
 import { type Completion, Connection } from "./connection.ts";
@@ -64,6 +66,8 @@ const WATCH_MS = 500;
  * mounted-client item (cluster H13).
  */
 const FAREWELL_POLL_MS = 1_000;
+/** While the client has no server, it checks this often whether it has been reclaimed. */
+const RECLAIM_POLL_MS = 1_000;
 
 export interface ClientEnv {
   readonly reactor: Reactor;
@@ -96,6 +100,8 @@ export interface ClientEnv {
    * then only closes the connection.
    */
   readonly onRejected?: (why: FsError) => void;
+  /** Called when the client has closed the gate, because a server has reclaimed this mount. */
+  readonly onFenced?: () => void;
 }
 
 /**
@@ -138,6 +144,7 @@ export class ClientConnection implements ServerLink {
   #known = false;
   #farewell: { resolve: () => void } | null = null;
   #farewellTimer: TimerId | null = null;
+  #reclaimPolledAt = -Infinity;
   /**
    * The lines that were logged since a server last accepted us. Each is logged only once, because
    * the client tries to connect ten times a second.
@@ -155,6 +162,7 @@ export class ClientConnection implements ServerLink {
       ignoreMismatch: false,
       onRequest: (cmd, id, payload) => this.#serve(cmd, id, payload),
     });
+    env.gate.fenceChecks.push(() => this.#endIfReclaimed());
   }
 
   readonly fileLocks: FileLockLink = {
@@ -317,6 +325,8 @@ export class ClientConnection implements ServerLink {
     const leader = await this.#lookup();
     if (this.#state === "closed") return;
     if (leader === null) return this.#attemptAfter(this.#delay);
+    this.#pollReclaim();
+    if (!gate.open) return this.close();
     this.#state = "connecting";
     reactor.connectTcp(leader.addr, CONNECT_TIMEOUT_MS, { keepaliveMs }).then(
       (stream) => this.#connected(stream, leader),
@@ -340,6 +350,30 @@ export class ClientConnection implements ServerLink {
       this.#sayOnce(`cannot look for the server: ${e.message}`);
       return null;
     }
+  }
+
+  #pollReclaim(): void {
+    const now = this.#env.reactor.now();
+    if (now - this.#reclaimPolledAt < RECLAIM_POLL_MS) return;
+    this.#reclaimPolledAt = now;
+    try {
+      this.#endIfReclaimed();
+    } catch (e) {
+      if (!(e instanceof DeviceError)) throw e;
+      this.#sayOnce(`cannot read the mounted clients: ${e.message}`);
+    }
+  }
+
+  /**
+   * Closes the gate if a server has reclaimed this mount. Throws DeviceError if not even the super
+   * block can be read. Damage to the tree of mounted clients is left for the server to report.
+   */
+  #endIfReclaimed(): void {
+    if (this.#serverTerm === 0 || this.#farewell !== null) return;
+    this.#blocks.readSuper();
+    if (!this.#ownItemGone()) return;
+    this.#env.gate.close();
+    this.#env.onFenced?.();
   }
 
   #sayOnce(line: string): void {

@@ -88,6 +88,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     counters,
     onHealth: healthAnswers(context, () => link.serverTerm, () => fs.trans.commitUnderWay),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
+    onFenced: context.onFenced,
     onRefused: (slot) => {
       if (init.options.quorumSlotNr < 0) return;
       const message: ToQuorum = { do: "leaderRefuses", slot };

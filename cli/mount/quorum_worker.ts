@@ -81,13 +81,14 @@ runWorker<ToQuorum>((context) => {
     hasAddress: () => hasAddress(slots[init.options.quorumSlotNr]!.addr),
     onLapses: (all) => {
       const lapses = all.map(({ rid, ms }) => ({ rid: rid.toString(16), ms }));
-      if (lapses.length > 0) tellServer({ do: "noteLapses", lapses });
+      tellServer({ do: "noteLapses", lapses });
     },
     server,
     report: () => report.ask(),
     knownDead,
     grace: graceOf(init.options.fenceBootWaitMs),
     log,
+    onFenced: context.onFenced,
     onFailure: (e) => tell(failure(e)),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
   });

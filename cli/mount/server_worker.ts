@@ -73,6 +73,7 @@ runWorker<ToServer>((context) => {
     fenceAgents,
     knownDead,
     log,
+    onFenced: context.onFenced,
     onReclaimed: (rid) => {
       const message: ToQuorum = { do: "fenced", rid: rid.toString(16) };
       post(init.quorumBox, message);

@@ -27,6 +27,8 @@ export interface WorkerContext {
   readonly onKeyRefusal: (refusal: KeyRefusal) => void;
   /** Whether the mount `rid` is proven dead, or was declared dead with `assume_fenced`. */
   readonly knownDead: (rid: bigint) => boolean;
+  /** Ends this mount, which has found on the metadata device that the cluster has fenced it. */
+  readonly onFenced: () => void;
 }
 
 /** The worker's global scope, typed for its messages. */
@@ -72,6 +74,7 @@ export function runWorker<M>(
       log: (line) => tell({ is: "log", line }),
       onKeyRefusal: nowAndThen(reactor, (refusal) => tell({ is: "keyRefused", refusal })),
       knownDead: (rid) => assumed.has(rid) || records.provablyDead(rid),
+      onFenced: () => tell({ is: "failed", errno: ENOLINK, message: FENCED }),
     };
     try {
       const receive = await start(context);
@@ -97,6 +100,9 @@ const isSetKeys = (message: unknown): message is SetKeys => (message as SetKeys)
 const REPLACED =
   "this host did not run for longer than the heartbeat timeout, and another leader " +
   "was elected: nothing more is written";
+
+const FENCED = "this mount was fenced: the cluster has gone on without it; " +
+  "what was not committed is lost; mount it again";
 
 /**
  * Checks in the quorum blocks whether another leader has replaced this mount. It opens its own

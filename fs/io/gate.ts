@@ -5,9 +5,12 @@
  * hook. A closed gate never opens again (cluster §12.2, §29).
  *
  * The gate also holds the leader's lease, which ends when the other members would miss its
- * heartbeats and elect a new leader. The leader keeps renewing the lease. If its machine is suspended, it can wake
- * up with an expired lease. The first thread that then checks the gate looks for another leader,
- * and closes the gate if there is one.
+ * heartbeats and elect a new leader. The leader keeps renewing the lease. If its machine is
+ * suspended, it can wake up with an expired lease. The first thread that then checks the gate looks
+ * for another leader, and closes the gate if there is one.
+ *
+ * A device that fails may have been cut off to fence this mount, and its path may be restored later.
+ * After any failure of a device, each thread therefore runs its `fenceChecks` before it writes again.
  */
 
 import { ENOLINK } from "../../format/errno.ts";
@@ -31,14 +34,23 @@ const LEASE = 1;
 const WRITES = 2;
 /** This word is 1 while the gate is held (`tryHold`), which makes new writes wait. */
 const HELD = 3;
-const SHARED_BYTES = 16;
+/** This word counts the reads and writes of a device that have failed. */
+const FAILURES = 4;
+const SHARED_BYTES = 20;
 
 /** If the lookout finds no other leader, the lease is extended by this long. */
 const LOOK_SECONDS = 1;
 
 export class Gate {
   lookout: Lookout | null = null;
+  /**
+   * Each check reads from the metadata device whether the cluster has fenced this mount, and closes
+   * the gate if so. A check throws DeviceError if it cannot read, which fails the write.
+   */
+  readonly fenceChecks: (() => void)[] = [];
   readonly #words: Int32Array;
+  /** The count of failures when this thread's `fenceChecks` last ran to their end. */
+  #checkedFailures = 0;
 
   /** To share another worker's gate, pass its `shared` buffer. */
   constructor(readonly shared: SharedArrayBuffer = new SharedArrayBuffer(SHARED_BYTES)) {
@@ -63,8 +75,17 @@ export class Gate {
     }
   }
 
-  /** Call this before each device write, and `endWrite` after it. Throws ENOLINK when closed. */
+  /** Called when a read or write of a device has failed. */
+  noteFailure(): void {
+    Atomics.add(this.#words, FAILURES, 1);
+  }
+
+  /**
+   * Call this before each device write, and `endWrite` after it. Throws ENOLINK when closed, and
+   * DeviceError if one of the `fenceChecks` does.
+   */
   beginWrite(): void {
+    this.#checkAfterFailures();
     // Count the write before checking the gate. A thread that closes the gate and then sees a count
     // of 0 thus knows that no write will follow.
     Atomics.add(this.#words, WRITES, 1);
@@ -132,6 +153,13 @@ export class Gate {
    */
   endLease(): void {
     Atomics.store(this.#words, LEASE, 0);
+  }
+
+  #checkAfterFailures(): void {
+    const failures = Atomics.load(this.#words, FAILURES);
+    if (failures === this.#checkedFailures || !this.open) return;
+    for (const check of this.fenceChecks) check();
+    this.#checkedFailures = failures;
   }
 
   #inTime(end: number): boolean {

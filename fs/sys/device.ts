@@ -269,7 +269,9 @@ export class BlockDevice implements Device {
     this.gate?.check();
     while (libc.fdatasync(this.fd) !== 0) {
       const code = errno();
-      if (code !== EINTR) throw new DeviceError(this.name, `flush failed: ${strerror(code)}`, code);
+      if (code === EINTR) continue;
+      this.gate?.noteFailure();
+      throw new DeviceError(this.name, `flush failed: ${strerror(code)}`, code);
     }
   }
 
@@ -323,6 +325,7 @@ export class BlockDevice implements Device {
       code !== EINVAL || !this.direct || addressOf(buf) % BigInt(PAGE) === 0n,
       `${this.name}: ${what} with a buffer that is not page aligned`,
     );
+    this.gate?.noteFailure();
     return this.#error(what, buf.length, off, strerror(code), code);
   }
 

@@ -14,6 +14,7 @@
  */
 
 import { isUnicast } from "../../format/block.ts";
+import { FormatError } from "../../format/bytes.ts";
 import {
   MAGIC_QUORUM,
   MAGIC_SUPER,
@@ -205,6 +206,18 @@ export class SmallBlocks {
     }
     const hasDiskHeartbeat = block.events(QUORUM_EVENT_BEGIN).ts.nsec === DISK_HEARTBEAT_MARK;
     return { slot, events, hasDiskHeartbeat };
+  }
+
+  /** Reads the blocks of `slots`, and skips those that are damaged. Throws DeviceError. */
+  readIntactSlots(slots: readonly number[]): SlotRecord[] {
+    return slots.flatMap((slot) => {
+      try {
+        return [this.readSlot(slot)];
+      } catch (e) {
+        if (e instanceof CorruptError || e instanceof FormatError) return [];
+        throw e;
+      }
+    });
   }
 
   /** Records an event in our own slot (cluster §4.3); throws CorruptError or DeviceError. */

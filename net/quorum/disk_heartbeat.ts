@@ -16,6 +16,7 @@ import { FormatError } from "../../format/bytes.ts";
 import {
   QUORUM_EVENT_BEGIN,
   QUORUM_EVENT_ELECT,
+  QUORUM_EVENT_FENCE,
   QUORUM_EVENT_TERM,
 } from "../../format/constants.ts";
 import type { Reactor, TimerId } from "../../fs/io/env.ts";
@@ -35,6 +36,8 @@ export interface Lapse {
   readonly rid: bigint;
   readonly ms: number;
 }
+
+export const isNotable = ({ ms }: Lapse): boolean => ms >= NOTABLE_LAPSE_MS;
 
 interface HeartbeatEnv {
   readonly reactor: Reactor;
@@ -68,6 +71,7 @@ export class DiskHeartbeat {
   #hasFailed = false;
   #hasLooked = false;
   #greatestTerm = 0;
+  #greatestServerTerm = 0;
 
   /** `onRound` is called after each round, when the lapses may have changed. */
   constructor(
@@ -118,6 +122,11 @@ export class DiskHeartbeat {
     return this.#greatestTerm;
   }
 
+  /** The greatest term in which we have seen another member's server come up. */
+  get greatestServerTerm(): number {
+    return this.#greatestServerTerm;
+  }
+
   /**
    * The role of the member in `slot`, or null if it has ended, has a notable lapse, or is unknown.
    */
@@ -127,10 +136,9 @@ export class DiskHeartbeat {
     return observation.leads ? "leader" : "follower";
   }
 
-  /** The notable lapses of the other members. */
+  /** The lapses of all other members that write disk heartbeats. A healthy member's lapse is 0. */
   get lapses(): Lapse[] {
-    return [...this.#observed].map(([slot, { rid }]) => ({ rid, ms: this.lapseMs(slot) }))
-      .filter(({ ms }) => ms >= NOTABLE_LAPSE_MS);
+    return [...this.#observed].map(([slot, { rid }]) => ({ rid, ms: this.lapseMs(slot) }));
   }
 
   /**
@@ -189,7 +197,9 @@ export class DiskHeartbeat {
   }
 
   #observe(slot: number, record: SlotRecord | null): void {
-    this.#greatestTerm = Math.max(this.#greatestTerm, record?.events[QUORUM_EVENT_ELECT].term ?? 0);
+    const termOf = (event: number) => record?.events[event].term ?? 0;
+    this.#greatestTerm = Math.max(this.#greatestTerm, termOf(QUORUM_EVENT_ELECT));
+    this.#greatestServerTerm = Math.max(this.#greatestServerTerm, termOf(QUORUM_EVENT_FENCE));
     if (record === null || !record.hasDiskHeartbeat || !mayRun(record)) return this.forget(slot);
     const { rid } = record.events[QUORUM_EVENT_BEGIN];
     const { writeNr } = record.events[QUORUM_EVENT_TERM];

@@ -58,7 +58,7 @@ import { checkSlots, presentSlots, type Slots } from "./blocks.ts";
 import { takeSlots } from "./claims.ts";
 import { parseDatagram, saneNumber } from "./datagram.ts";
 import { Deference } from "./deference.ts";
-import { DiskHeartbeat, type Lapse, NOTABLE_LAPSE_MS } from "./disk_heartbeat.ts";
+import { DiskHeartbeat, isNotable, type Lapse } from "./disk_heartbeat.ts";
 import { EventRecorder } from "./event_recorder.ts";
 import type { ServerControl } from "./server_control.ts";
 import { readStartingState } from "./starting_state.ts";
@@ -106,7 +106,7 @@ export interface QuorumEnv extends Access {
   readonly deviceTimeoutMs?: (() => number) | undefined;
   /** Whether this host still has the slot's address. By default it has. */
   readonly hasAddress?: (() => boolean) | undefined;
-  /** Receives the other members' notable lapses after each disk heartbeat. */
+  /** Receives the other members' lapses after each successful round of disk heartbeats. */
   readonly onLapses?: (lapses: readonly Lapse[]) => void;
   readonly server: ServerControl;
   /**
@@ -124,6 +124,8 @@ export interface QuorumEnv extends Access {
    * Called when the service has stopped because the other members use another copy of the volume.
    */
   readonly onRejected?: (why: FsError) => void;
+  /** Called when the service has closed the gate, because a later server has fenced this mount. */
+  readonly onFenced?: () => void;
   /** Delays before an earlier leader is fenced. By default there is no delay. */
   readonly grace?: Grace;
   /** Returns the state of this mount's server, for `scoutfs status`. */
@@ -181,7 +183,7 @@ export class QuorumService {
       // only now, and the answers need time to arrive.
       if (this.role === "candidate") this.#putOffTimeout();
     });
-    this.#disk = new DiskHeartbeat(env, queued, () => this.#lapsesChanged());
+    this.#disk = new DiskHeartbeat(env, queued, () => this.#roundEnded());
     this.#deference = new Deference(env.slot, this.#disk);
     this.#newcomers = new Newcomers(queued, env.log, (slot, tag) => this.#refuse(slot, tag));
     this.#slotWatch = new SlotWatch(queued, env.reactor, (filled) => this.takeSlots(filled));
@@ -396,13 +398,22 @@ export class QuorumService {
     return timeoutMs > 0 && this.#disk.lapseMs(slot) >= timeoutMs;
   }
 
-  /**
-   * Called after each round of disk heartbeats. If the leader has lost its device, shortens our
-   * wait for its heartbeats to one election timeout.
-   */
-  #lapsesChanged(): void {
-    const { reactor, log, onLapses } = this.#env, quorum = this.#quorum!, slot = this.#leaderSlot;
-    onLapses?.(this.#disk.lapses);
+  /** Called after each round of disk heartbeats. */
+  #roundEnded(): void {
+    const { gate, server, onFenced, onLapses } = this.#env;
+    // A later server comes up beside ours only after it has fenced this mount.
+    if (server.state === "up" && this.#disk.greatestServerTerm > this.#recorder.ledTerm) {
+      gate.close();
+      this.#end();
+      return onFenced?.();
+    }
+    if (!this.#disk.cannotWrite) onLapses?.(this.#disk.lapses);
+    this.#replaceLapsedLeader();
+  }
+
+  /** If the leader has lost its device, shortens our wait for its heartbeats to an election timeout. */
+  #replaceLapsedLeader(): void {
+    const { reactor, log } = this.#env, quorum = this.#quorum!, slot = this.#leaderSlot;
     if (this.#phase !== "running" || this.role !== "follower" || !this.#hasLostDevice(slot)) return;
     const seconds = this.#disk.lapseMs(slot) / 1000;
     log(
@@ -471,7 +482,7 @@ export class QuorumService {
     if (this.#reporter === null) return;
     const report = await this.#reporter.report();
     const lapses = [{ rid: this.#env.rid, ms: this.#disk.ownLapseMs }, ...this.#disk.lapses]
-      .filter(({ ms }) => ms >= NOTABLE_LAPSE_MS)
+      .filter(isNotable)
       .map(({ rid, ms }) => ({ rid: ridText(rid), seconds: Math.floor(ms / 1000) }));
     if (this.#phase === "ended" || !this.#env.gate.open) return;
     this.#socket!.send(encodeReport({ ...report, lapses }, wanted), to);

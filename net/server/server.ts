@@ -8,9 +8,10 @@
  *   was fenced (8).
  * - In the state "down", this server will never write again (9).
  * - A failed start closes its sockets and its store, and drops its fence requests.
+ * - After a device has failed, the store writes again only if no later server has come up.
  */
 
-import { QUORUM_EVENT_ELECT } from "../../format/constants.ts";
+import { QUORUM_EVENT_ELECT, QUORUM_EVENT_FENCE } from "../../format/constants.ts";
 import { type QuorumConfig, SuperBlock } from "../../format/super.ts";
 import { ipv4Text } from "../../format/block.ts";
 import { EBUSY, EIO } from "../../format/errno.ts";
@@ -35,7 +36,7 @@ import {
   SmallBlocks,
 } from "../quorum/blocks.ts";
 import { holdsFirstClaim, takeSlots } from "../quorum/claims.ts";
-import type { Lapse } from "../quorum/disk_heartbeat.ts";
+import { isNotable, type Lapse } from "../quorum/disk_heartbeat.ts";
 import { keysReport, MAX_TROUBLED, type Report, type Trouble } from "../quorum/report.ts";
 import type { ServerControl } from "../quorum/server_control.ts";
 import { Lobby } from "./lobby.ts";
@@ -43,6 +44,7 @@ import { type GiverEnv, giveSlots } from "./slot_giver.ts";
 import { ServerTerm } from "./term.ts";
 import type { ServerStore } from "../store/interface.ts";
 import { FenceFailures } from "../fencing/failures.ts";
+import { HeartbeatCheck } from "../fencing/heartbeat_check.ts";
 import { LeaderCheck } from "../fencing/leader_check.ts";
 import { QueuedBlocks } from "../quorum/queued_blocks.ts";
 
@@ -93,6 +95,8 @@ export interface ServerEnv extends Access, GiverEnv {
   readonly log: Log;
   /** Called when a mount has been fenced and all its resources have been reclaimed. */
   readonly onReclaimed?: (rid: bigint) => void;
+  /** Called when the server has closed the gate, because a later server has fenced this mount. */
+  readonly onFenced?: () => void;
 }
 
 export class Server implements ServerControl {
@@ -104,6 +108,7 @@ export class Server implements ServerControl {
   onStartFailed: (error: unknown) => void = () => {};
   readonly #env: ServerEnv;
   readonly #fences: FenceRequests;
+  readonly #heartbeatCheck: HeartbeatCheck;
   #state: ServerState = "down";
   #term: ServerTerm | null = null;
   #store: ServerStore | null = null;
@@ -141,10 +146,12 @@ export class Server implements ServerControl {
         this.stop();
       },
     });
+    this.#heartbeatCheck = new HeartbeatCheck(env.reactor, checked);
+    env.gate.fenceChecks.push(() => this.#endIfSucceeded());
     this.#failures = new FenceFailures(env.device, env.fsid, env.log);
     this.#fences = new FenceRequests({
       timers: env.reactor,
-      agents: [checked],
+      agents: [this.#heartbeatCheck],
       knownDead: this.#knownDead,
       log: env.log,
       onFailed: (failure) => {
@@ -187,12 +194,10 @@ export class Server implements ServerControl {
     };
   }
 
-  /**
-   * Tells a running server which members have stopped writing disk heartbeats, although we can
-   * write ours.
-   */
+  /** Called after each successful round of disk heartbeats, with the other members' lapses. */
   noteLapses(lapses: readonly Lapse[]): void {
-    this.running?.health.noteLapses(lapses);
+    this.#heartbeatCheck.noteRound(lapses);
+    this.running?.health.noteLapses(lapses.filter(isNotable));
   }
 
   /**
@@ -387,6 +392,19 @@ export class Server implements ServerControl {
       if (others.length === 0 || reactor.now() - begun >= patience) return all;
       await sleep(reactor, graceMs === 0 ? LOOK_MS : PROOF_MS);
     }
+  }
+
+  /**
+   * Closes the gate if a later server has come up while our store is open. We have recorded no STOP,
+   * so that server has fenced this mount. Throws DeviceError if the device cannot be read.
+   */
+  #endIfSucceeded(): void {
+    if (this.#store === null) return;
+    const { device, fsid, slots, gate, onFenced } = this.#env;
+    const records = new SmallBlocks(device, fsid).readIntactSlots(presentSlots(slots));
+    if (records.every((r) => r.events[QUORUM_EVENT_FENCE].term <= this.#ledTerm)) return;
+    gate.close();
+    onFenced?.();
   }
 
   #checkNotStopped(): void {

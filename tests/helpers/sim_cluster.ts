@@ -52,8 +52,11 @@ const PORT = 42000;
 
 export const slotAddr = (slot: number): number => 0x0a000001 + slot;
 
-/** How the fencing oracle answers. */
-export type FenceMode = "kill" | "refuse" | "absent";
+/**
+ * How the fencing oracle answers. "cut path" leaves the mount running without its devices, and
+ * "wrong host" reports success without touching it.
+ */
+export type FenceMode = "kill" | "refuse" | "absent" | "cut path" | "wrong host";
 
 export interface ClusterOptions {
   slots: number;
@@ -110,6 +113,8 @@ export class SimCluster {
   readonly farewells = new Set<bigint>();
   readonly fenced = new Set<bigint>();
   readonly reclaimed = new Set<bigint>();
+  /** While false, a server's reclaim of a mount never ends. */
+  reclaims = true;
   /** Greatest term of a server that was up (invariant 7). */
   maxUpTerm = 0;
   onFenceRequest: (request: FenceRequest) => void = () => {};
@@ -233,7 +238,7 @@ class NodeDevice implements Device {
     return this.inner.allocBuffer(bytes);
   }
   read(buf: Uint8Array, off: number): void {
-    this.node.path.checkRead(this.name, off, buf.length);
+    this.node.usePath((path) => path.checkRead(this.name, off, buf.length));
     this.inner.read(buf, off);
   }
   write(buf: Uint8Array, off: number): void {
@@ -251,7 +256,7 @@ class NodeDevice implements Device {
     this.inner.discard(off, bytes);
   }
   flush(): void {
-    this.node.path.checkWrite(this.name);
+    this.node.usePath((path) => path.checkWrite(this.name));
     this.inner.flush();
   }
   close(): void {}
@@ -282,6 +287,12 @@ class FenceOracle implements FenceAgent {
       if (cluster.fence === "refuse") {
         request.why = "the oracle refuses";
         return answer(false);
+      }
+      if (cluster.fence === "wrong host") return answer(true);
+      if (cluster.fence === "cut path") {
+        cluster.pathOf(request.ip).break("fails");
+        cluster.fenced.add(rid);
+        return answer(true);
       }
       if (request.state !== "fenced") cluster.switchOff(request.ip);
       cluster.nodes.get(rid)?.crash();
@@ -316,6 +327,8 @@ export class SimNode {
   /** Left cleanly. */
   left = false;
   quorumFailed = false;
+  /** It has ended itself, because it found that it counts as fenced. */
+  noticedFencing = false;
   /** Of the last server that has sent it HEALTH. */
   watchedTerm = 0;
   /** Why the cluster does not take this mount. */
@@ -341,6 +354,13 @@ export class SimNode {
     const { allowFrom = [], deviceTimeoutMs = cluster.deviceTimeoutMs } = options;
     const onRejected = (why: FsError) => this.rejected ??= why;
     const tellQuorum = (say: () => void) => this.quorumReactor.setTimer(0, say);
+    const onFenced = () => {
+      if (!cluster.fenced.has(this.rid)) {
+        world.failure ??= new Error(`${ridText(this.rid)} ends, although nobody has fenced it`);
+      }
+      this.noticedFencing = true;
+      this.crash();
+    };
     this.gate.lookout = { clock: this.reactor, replaced: () => this.#replaced() };
     const log = (line: string): void => {
       const text = `${world.now.toFixed(1)} ${slot ?? "c"} ${
@@ -407,6 +427,7 @@ export class SimNode {
       fenceAgents: [new FenceOracle(this)],
       allowFrom,
       onReclaimed: (rid) => tellQuorum(() => this.quorum?.fenced(rid)),
+      onFenced,
       knownDead,
       log,
     });
@@ -436,6 +457,7 @@ export class SimNode {
       ...options.grace === undefined ? {} : { grace: options.grace },
       allowFrom,
       onRejected,
+      onFenced,
     });
     this.quorum?.start();
     this.client = new ClientConnection({
@@ -452,6 +474,7 @@ export class SimNode {
         : { onHealth: this.#showHealth(keyed(this.quorumReactor)) },
       onRefused: (leader) => tellQuorum(() => this.quorum?.leaderRefuses(leader)),
       onRejected,
+      onFenced,
       keepaliveMs: 24_000,
       gate: this.gate,
       log,
@@ -493,10 +516,21 @@ export class SimNode {
 
   /** Throws as a closed gate or a broken path does. A mount that counts as fenced must not pass. */
   checkWrite(): void {
-    this.gate.check();
-    this.path.checkWrite("device");
+    this.gate.beginWrite();
+    this.gate.endWrite();
+    this.usePath((path) => path.checkWrite("device"));
     if (!this.cluster.fenced.has(this.rid)) return;
     throw this.cluster.world.failure ??= new Error(`${ridText(this.rid)} writes although fenced`);
+  }
+
+  /** Tells the gate of a failure, as a real device does. */
+  usePath(use: (path: SimPath) => void): void {
+    try {
+      use(this.path);
+    } catch (e) {
+      this.gate.noteFailure();
+      throw e;
+    }
   }
 
   setKeys(keys: readonly ClusterKey[]): void {
@@ -547,6 +581,7 @@ export class SimNode {
     const { cluster } = this;
     const { reclaim } = store;
     store.reclaim = (rid: bigint): Promise<void> => {
+      if (!cluster.reclaims) return new Promise(() => {});
       cluster.reclaiming(rid);
       return reclaim.call(store, rid);
     };

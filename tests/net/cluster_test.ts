@@ -198,10 +198,9 @@ Deno.test("clients leave a leader that was cut off as soon as there is a new one
     const old = c.leader!;
     const rest = [...nodes, plain].filter((n) => n !== old);
     for (const n of rest) c.world.cut(old.addr, n.addr);
-    const cut = c.world.now;
     const isNew = () => c.leader !== old && c.leader?.server.state === "up";
-    await c.world.until(20_000, isNew, "a new leader");
-    assert.ok(c.world.now - cut < 14_000, "heartbeat timeout, up to 3 s of fencing, and a moment");
+    await c.world.until(14_000, () => c.fenced.has(old.rid), "heartbeat timeout, 3 s of fencing");
+    await c.world.until(6_500, isNew, "a new leader, after three rounds of disk heartbeats");
     const greeted = () => rest.every((n) => n.client.serverTerm === c.leader?.term);
     await c.world.until(1_500, greeted, `seed ${seed}: everybody at the new leader`);
   }

@@ -32,7 +32,7 @@ class HostDevice implements Device {
   }
   read(buf: Uint8Array, off: number): void {
     this.#pass("read");
-    this.host.node.path.checkRead(this.name, off, buf.length);
+    this.host.node.usePath((path) => path.checkRead(this.name, off, buf.length));
     this.inner.read(buf, off);
   }
   write(buf: Uint8Array, off: number): void {
@@ -49,7 +49,7 @@ class HostDevice implements Device {
   }
   flush(): void {
     this.#pass("flush");
-    this.host.node.path.checkWrite(this.name);
+    this.host.node.usePath((path) => path.checkWrite(this.name));
     this.inner.flush();
   }
   close(): void {}

@@ -232,7 +232,10 @@ export class SystemQueue implements DeviceQueue {
         this.#reactor.now() - began < QUICK_READ_MS;
       lane.places -= places;
       request.underWay--;
-      if (result !== run.bytes) request.failure ??= failureOf(dev, kind, run, result);
+      if (result !== run.bytes) {
+        dev.gate?.noteFailure();
+        request.failure ??= failureOf(dev, kind, run, result);
+      }
       settleIfOver(request);
       this.#advance(this.#reads);
       this.#advance(this.#writes);
