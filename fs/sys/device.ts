@@ -325,7 +325,6 @@ export class BlockDevice implements Device {
       code !== EINVAL || !this.direct || addressOf(buf) % BigInt(PAGE) === 0n,
       `${this.name}: ${what} with a buffer that is not page aligned`,
     );
-    this.gate?.noteFailure();
     return this.#error(what, buf.length, off, strerror(code), code);
   }
 
@@ -336,6 +335,7 @@ export class BlockDevice implements Device {
     why: string,
     code?: number,
   ): DeviceError {
+    this.gate?.noteFailure();
     return transferError(this.name, { what, bytes: length, off }, why, code);
   }
 }

@@ -6,7 +6,7 @@ import { serveDisk } from "../helpers/slow_disk.ts";
 import { processOf, signal, until } from "../helpers/volume.ts";
 
 hostsTest(
-  "a mount that was fenced at its paths does not repeat its failed write when they are back",
+  "a mount that was fenced at its paths ends when they are back, and has overwritten nothing",
   { count: 2, members: 1 },
   async ([leader, plain]) => {
     await using cleanup = new AsyncDisposableStack();

@@ -77,6 +77,32 @@ for (const method of IO_METHODS) {
       await assert.rejects(queue.read([{ buf, off: 0 }]), { message });
     }));
 
+  Deno.test(`${method}: after a failure, nothing is written until the fence checks have passed`, () =>
+    withQueue(method, async (queue, gate) => {
+      const { dev } = queue, piece = { buf: dev.allocBuffer(4096), off: 4096 };
+      let checks = 0, isReadable = false;
+      gate.fenceChecks.push(() => {
+        checks++;
+        if (!isReadable) throw new Error("no path");
+      });
+      await queue.write([piece]);
+      Deno.truncateSync(dev.name, 0);
+      for (
+        const read of [() => queue.read([piece]), () => Promise.try(() => dev.read(piece.buf, 0))]
+      ) {
+        [checks, isReadable] = [0, false];
+        await assert.rejects(read, /short read/);
+        await assert.rejects(queue.write([piece]), /no path/);
+        assert.throws(() => dev.write(piece.buf, 0), /no path/);
+        assert.deepEqual([Deno.statSync(dev.name).size, gate.hasWritesInFlight], [0, false]);
+        isReadable = true;
+        await queue.write([piece]);
+        await queue.write([piece]);
+        assert.equal(checks, 3);
+        Deno.truncateSync(dev.name, 0);
+      }
+    }));
+
   testUnless(
     whyNoFlushCounts(),
     `${method}: a durable write empties the device's cache, no other does`,
