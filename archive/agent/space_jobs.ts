@@ -15,7 +15,7 @@ import type { Agent } from "../agent.ts";
 import { scanSteps } from "../transfer/copy/changed_rules.ts";
 import { Member } from "../transfer/nodes/member.ts";
 import { Pressure } from "../transfer/space/pressure.ts";
-import { releasePass } from "../transfer/space/release.ts";
+import { releasePass } from "../transfer/space/release_pass.ts";
 import { followPins } from "../transfer/stage/pinned.ts";
 import { repairPacksOf } from "../upkeep/verify/repair.ts";
 import { attempt, chore, CHORES_MS, IDLE_CHORES_MS, IDLE_MS, type Job } from "./job.ts";

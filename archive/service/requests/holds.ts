@@ -15,7 +15,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { changeAll, describeReadable } from "../../stored/state/inodes.ts";
 import { FOREVER, RELEASABLE } from "../../stored/state/queues.ts";
 import { holdLookup, holdName, type RequestRecord } from "../../stored/state/requests.ts";
-import { GRACE_MS } from "../../transfer/space/release.ts";
+import { GRACE_MS } from "../../transfer/space/release_queue.ts";
 import { partsOf } from "./list.ts";
 
 function requeueing(info: InodeInfo, now: number) {

@@ -10,7 +10,7 @@
  * `scoutfs_archive_problem{reason="ID"}`, and its alert in packaging/alerts.yml.
  */
 
-import { writersRoom } from "../../transfer/space/release.ts";
+import { writersRoom } from "../../transfer/space/watermarks.ts";
 import { DROPPED_ADVICE, droppedText } from "../../stored/state/dropped.ts";
 import type { ArchiveStatus } from "./status.ts";
 

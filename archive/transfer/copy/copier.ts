@@ -39,7 +39,7 @@ import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { currentStamp, type Stamp } from "../../stored/state/stamp.ts";
 import { Origins } from "../read/origins.ts";
-import { freedByRelease } from "../space/release.ts";
+import { freedByRelease } from "../space/obstacle.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
 import { FileCopy } from "./file_copy.ts";
 import {

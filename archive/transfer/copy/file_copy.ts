@@ -11,7 +11,7 @@
 import { EFBIG } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Agent } from "../../agent.ts";
-import { placeAfterCopy } from "../space/release.ts";
+import { placeAfterCopy } from "../space/release_queue.ts";
 import { outcome, type SurveyedFile } from "../../stored/copies/survey.ts";
 import { MAX_PIECES, type PackedFile, type Piece } from "../../stored/pack/manifest.ts";
 import type { Cut } from "../../stored/pack/writer.ts";

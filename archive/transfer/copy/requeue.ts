@@ -22,7 +22,7 @@ import { leftoverNames } from "../../stored/state/stamp.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
 import { rulesAppliedUpTo } from "./cursor.ts";
 import { hasPlace, notePlaces } from "./moves.ts";
-import { placeForReleasing } from "../space/release.ts";
+import { placeForReleasing } from "../space/release_queue.ts";
 import {
   noteRulesUsedFor,
   type Survey,

@@ -10,13 +10,9 @@
 import { SM_SIZE } from "../../../format/constants.ts";
 import { EBUSY, ENOENT } from "../../../format/errno.ts";
 import type { Agent } from "../../agent.ts";
-import {
-  survey,
-  type SurveyedFile,
-  type TellOutcome,
-  unreadableOutcome,
-} from "../../stored/copies/survey.ts";
-import { releaseBatch } from "./release.ts";
+import { survey, type SurveyedFile, unreadableOutcome } from "../../stored/copies/survey.ts";
+import { ReleaseCheck } from "./obstacle.ts";
+import { releaseForSpace } from "./release.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { FOREVER, RELEASABLE } from "../../stored/state/queues.ts";
 import type { QuotaAccount } from "../../stored/state/quotas.ts";
@@ -85,9 +81,6 @@ export async function freeSpeculative(archive: Archive, accounts: readonly Quota
 
 /** Releases files that have unwritten blocks and are not in the queue for releasing. */
 async function releaseUnwritten(agent: Agent, tree: TreeIndex, until: number, enough: number) {
-  const log: TellOutcome = (outcome) => {
-    if (outcome.result === "failed") agent.monitor.logFailure("release", outcome);
-  };
   let freed = 0;
   // Select the files that the index classes as `kept_by_rule`. Only these files have a copy, are in
   // no queue and are not known to be pinned.
@@ -100,8 +93,9 @@ async function releaseUnwritten(agent: Agent, tree: TreeIndex, until: number, en
       { ...rest, info: { ...info, onlineBlocks: info.onlineBlocks + unwritten.get(info.ino)! } }
     );
     const files = (await survey(agent, batch)).files
-      .filter(({ info }) => !RELEASABLE.has(info) && !agent.staging.has(info.ino));
-    freed += await releaseBatch(agent, files.map(counted), log, { enough: enough - freed });
+      .filter(({ info }) => !RELEASABLE.has(info)).map(counted);
+    const check = new ReleaseCheck(agent, files, "automatic");
+    freed += await releaseForSpace(check, files, enough - freed);
   }
   return freed;
 }

@@ -6,7 +6,7 @@
 
 import { restAfter, SHARE } from "../../base/pauses.ts";
 import type { Agent } from "../../agent.ts";
-import { releasableBytes } from "./release.ts";
+import { releasableBytes } from "./supply.ts";
 
 /**
  * Past writes fade exponentially from the expected growth. This is the lower limit of the time

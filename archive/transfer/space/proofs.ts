@@ -1,6 +1,6 @@
 /**
- * The last check before a file is released. copies/safety.ts decides from the packs' records alone,
- * and this file also asks the targets whether the copies are still there.
+ * Asks the targets whether a file's copies are still there and still good. obstacle.ts calls this as
+ * its last check before a release, because copies/safety.ts knows only the packs' records.
  *
  * Invariant: data that a version shares with earlier versions was verified only when it was first
  * stored. So before the version's first release, that data is read again from each copy that needs
@@ -9,7 +9,6 @@
  */
 
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
-import { FsError } from "../../../fs/io/errors.ts";
 import { DamageError, isColdFailure, rethrowIfFatal } from "../../base/errors.ts";
 import { memberOf } from "../../stored/pack/editions.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
@@ -18,7 +17,6 @@ import type { Agent } from "../../agent.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
 import type { CopyLocation } from "../../stored/copies/listing.ts";
 import { PackReader } from "../../stored/copies/pack_reader.ts";
-import { safetyOf } from "../../stored/copies/safety.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
@@ -39,44 +37,36 @@ function membersOf(slices: readonly Piece[]): Piece[] {
   return [...members.values()].sort((a, b) => a.pack.localeCompare(b.pack) || a.at - b.at);
 }
 
+/** A copy that could not be confirmed. */
+export interface Doubt {
+  readonly target: string;
+  readonly reason: string;
+}
+
 /**
- * Checks that files' copies exist before a release. It caches its results for each target and pack,
- * so create a new instance for each batch.
+ * Checks files' copies before a release. The records must show every copy that a file's rule asks
+ * for as verified. Results are cached for each target and pack, so create a new instance for each
+ * batch.
  */
 export class Proofs {
-  readonly #reached = new Map<string, string | FsError>();
-  readonly #doubts = new Map<string, string | null>();
+  readonly #doubts = new Map<string, Doubt | null>();
 
-  constructor(
-    private readonly agent: Agent,
-    private readonly copies: Copies,
-    private readonly dryRun = false,
-  ) {}
+  constructor(private readonly agent: Agent, private readonly copies: Copies) {}
 
-  /**
-   * Returns why the file must not be released, or null if it may be. The file must have a stamp,
-   * and its rule must ask for copies.
-   */
-  async doubtOf(file: SurveyedFile): Promise<string | null> {
-    const { agent, copies } = this, names = file.rule!.copies;
-    for (const name of names) {
-      if (!this.#reached.has(name)) this.#reached.set(name, await agent.destinations.reach(name));
-      const reached = this.#reached.get(name);
-      if (reached instanceof FsError) return reached.message;
-    }
-    const { reason } = await safetyOf(copies, file);
-    if (reason !== null) return reason;
-    for (const record of await copies.packsOf(file.stamp!)) {
-      for (const name of names) {
+  /** Asks the targets whether they still have the file's packs, with the recorded sizes. */
+  async findCopies({ stamp, rule }: SurveyedFile): Promise<Doubt | null> {
+    for (const record of await this.copies.packsOf(stamp!)) {
+      for (const name of rule!.copies) {
         const id = `${record!.id} ${name}`;
         if (!this.#doubts.has(id)) this.#doubts.set(id, await this.#check(name, record!));
         if (this.#doubts.get(id) !== null) return this.#doubts.get(id)!;
       }
     }
-    return this.dryRun ? null : await this.#readShared(file);
+    return null;
   }
 
-  async #readShared({ info, stamp, rule }: SurveyedFile): Promise<string | null> {
+  /** Reads the data that the file shares with earlier versions, unless that was done before. */
+  async readShared({ info, stamp, rule }: SurveyedFile): Promise<Doubt | null> {
     const { agent, copies } = this, shared = stamp!.pieces.filter(({ within }) => within);
     const version = `${stamp!.dataSeq} ${stamp!.dataVersion}`;
     if (shared.length === 0 || info.xattrs.get(READ_BACK) === version) return null;
@@ -93,7 +83,7 @@ export class Proofs {
     let areAllRead = true;
     for (const piece of membersOf(shared)) {
       const record = (await copies.records.get(piece.pack))!;
-      let wasRead = false, doubt: string | null = null;
+      let wasRead = false, doubt: Doubt | null = null;
       const read = async (copy: CopyLocation) => {
         await readPieceBack({ ...copy, piece }, agent.hashers, onData);
         wasRead = true;
@@ -126,13 +116,16 @@ export class Proofs {
   }
 
   /**
-   * Checks the pack's copy on one target. Returns the problem or null, and marks a damaged copy as
-   * bad.
+   * Checks the pack's copy on one target. Returns null if the copy is good, and marks a damaged
+   * copy as bad.
    */
   #check(name: string, record: PackRecord, check?: (copy: CopyLocation) => Promise<void>) {
     return new PackReader(this.copies).requireCopy(record, name, check).then(
       () => null,
-      (e) => e instanceof DamageError ? `its copy on ${name} is bad` : rethrowIfFatal(e).message,
+      (e): Doubt => ({
+        target: name,
+        reason: e instanceof DamageError ? `its copy on ${name} is bad` : rethrowIfFatal(e).message,
+      }),
     );
   }
 }

@@ -16,7 +16,9 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { restAfter, SHARE } from "../../base/pauses.ts";
 import type { Agent } from "../../agent.ts";
 import { FOREVER } from "../../stored/state/queues.ts";
-import { releasableBytes, releaseOldest, stagingReserve, writersRoom } from "./release.ts";
+import { releasableBytes } from "./supply.ts";
+import { releaseOldest } from "./release_queue.ts";
+import { stagingReserve, writersRoom } from "./watermarks.ts";
 import type { SpaceClaim } from "../../base/space_claims.ts";
 import { freshReports, readSpaceState } from "../../stored/state/space.ts";
 

@@ -23,7 +23,7 @@ import type { Agent } from "../../agent.ts";
 import { blocksOf } from "../read/compare.ts";
 import type { ScheduleRead } from "../read/fetch.ts";
 import { fetcherOf } from "../read/recorded.ts";
-import { GRACE_MS } from "../space/release.ts";
+import { GRACE_MS } from "../space/release_queue.ts";
 import type { Room } from "../space/room.ts";
 
 export const RUN_FILES = 512;

@@ -42,7 +42,7 @@ import { copyFirst, stageImported } from "./stage_imported.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { inTapeOrder, rotated } from "../read/tape_order.ts";
 import { thawFile } from "../read/thaw.ts";
-import { GRACE_MS } from "../space/release.ts";
+import { GRACE_MS } from "../space/release_queue.ts";
 import type { Fetched } from "../read/piece.ts";
 
 export const IN_MEMORY_BYTES = 4 << 20;

@@ -6,7 +6,7 @@ import { WRITERS_PREFIX } from "../../../format/archive_space.ts";
 import { Forecaster } from "../../../archive/agent/forecaster.ts";
 import type { Member } from "../../../archive/transfer/nodes/member.ts";
 import { Pressure } from "../../../archive/transfer/space/pressure.ts";
-import { releasePass } from "../../../archive/transfer/space/release.ts";
+import { releasePass } from "../../../archive/transfer/space/release_pass.ts";
 import { readSpaceState } from "../../../archive/stored/state/space.ts";
 import { Rig } from "./rig.ts";
 

@@ -21,7 +21,7 @@ import { Rig } from "../agent/rig.ts";
 import { allocatedBytes, BLOCK, OFFLINE } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
-import { GRACE_MS } from "../../../archive/transfer/space/release.ts";
+import { GRACE_MS } from "../../../archive/transfer/space/release_queue.ts";
 import { RELEASABLE } from "../../../archive/stored/state/queues.ts";
 import { requireNothingToDo } from "./amnesia.ts";
 import { newOpenFilesTally, OpenFiles } from "./open_files.ts";

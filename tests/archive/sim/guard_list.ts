@@ -15,10 +15,12 @@ export interface Guard {
 const GATE = "archive/upkeep/reclaim/gate.ts", PROOFS = "archive/transfer/space/proofs.ts";
 const UNNEEDED = "archive/upkeep/reclaim/unneeded.ts";
 const RELEASE = "archive/transfer/space/release.ts", GUARDS_TEST = "upkeep/reclaim/guards_test.ts";
+const OBSTACLE = "archive/transfer/space/obstacle.ts";
+/** Both the check and the volume spare open files, and forcing switches both off. */
 const WRITERS_ARE_SPARED: Guard = {
-  file: RELEASE,
-  right: "sparesWriters = !force",
-  wrong: "sparesWriters = false",
+  file: "archive/transfer/space/release_queue.ts",
+  right: '"automatic")',
+  wrong: '"forced")',
   life: "crowded",
 };
 
@@ -50,9 +52,9 @@ export const GUARDS: Record<string, Guard> = {
   },
   "drained-copy-is-read": { file: GATE, right: "isRead ? undefined : read", wrong: "undefined" },
   "copies-are-verified": {
-    file: PROOFS,
-    right: "if (reason !== null) return reason;",
-    wrong: "if (reason) return null;",
+    file: OBSTACLE,
+    right: "if (reason !== null) {",
+    wrong: "if (reason !== null) return null; if (reason) {",
   },
   "copies-are-there": {
     file: PROOFS,
@@ -65,14 +67,14 @@ export const GUARDS: Record<string, Guard> = {
       test: "no release when a copy has vanished",
     },
   },
-  "shared-chunks-are-read": { file: PROOFS, right: "this.dryRun ? null :", wrong: "true ? null :" },
-  "pins-hold": { file: RELEASE, right: "info.onlineBlocks > 0 ? pinsOver(info) : []", wrong: "[]" },
+  "shared-chunks-are-read": { file: OBSTACLE, right: 'evidence === "data" ?', wrong: "false ?" },
+  "pins-hold": { file: OBSTACLE, right: "(await this.#pins())(info)", wrong: "[]" },
   "mapped-files-stay": { ...WRITERS_ARE_SPARED, harm: /a mapped file was released/ },
   "open-logs-stay": { ...WRITERS_ARE_SPARED, harm: /an open log was released/ },
   "late-opens-are-seen": {
     file: RELEASE,
-    right: "pinsOf, sparesWriters)",
-    wrong: "pinsOf, false)",
+    right: 'isUnforced = check.purpose !== "forced"',
+    wrong: "isUnforced = false",
     life: "crowded",
     harm: /just opened was released/,
   },
@@ -139,9 +141,9 @@ export const GUARDS: Record<string, Guard> = {
     },
   },
   "targets-are-ours": {
-    file: PROOFS,
-    right: "if (reached instanceof FsError) return reached.message;",
-    wrong: "",
+    file: OBSTACLE,
+    right: "if (reached instanceof FsError) {",
+    wrong: "if (false) {",
     instead: {
       why: "the check of each copy also stops at a target that is away, and no snapshot releases",
       file: "agent/invariants_test.ts",
@@ -149,9 +151,9 @@ export const GUARDS: Record<string, Guard> = {
     },
   },
   "damage-holds": {
-    file: RELEASE,
-    right: "if (isDamaged(info)) return outcome",
-    wrong: "if (false) return outcome",
+    file: OBSTACLE,
+    right: "if (isDamaged(info)) return",
+    wrong: "if (false) return",
     instead: {
       why: "such a release loses only the damaged bytes, which their oracle does not ask for",
       file: "upkeep/reclaim/contents_test.ts",
@@ -159,9 +161,9 @@ export const GUARDS: Record<string, Guard> = {
     },
   },
   "rules-hold": {
-    file: RELEASE,
-    right: "if (rule?.release !== false ||",
-    wrong: "if (true ||",
+    file: OBSTACLE,
+    right: "if (rule?.release === false &&",
+    wrong: "if (false &&",
     instead: {
       why: "none of their rules has release = false",
       file: "agent/pins_test.ts",

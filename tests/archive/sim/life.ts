@@ -18,7 +18,7 @@ import { point } from "../../../archive/agent/upkeep_jobs.ts";
 import { pin, unpin } from "../../../archive/service/requests/pins.ts";
 import { agentOf } from "../../../archive/agent.ts";
 import { copyPass } from "../../../archive/transfer/copy/copy_pass.ts";
-import { releasePass } from "../../../archive/transfer/space/release.ts";
+import { releasePass } from "../../../archive/transfer/space/release_pass.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runAgent, runOnce } from "../../../archive/agent/run.ts";
 import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";

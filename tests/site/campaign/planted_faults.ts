@@ -76,8 +76,9 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   },
   "release-accepts-one-copy": {
     file: "archive/transfer/space/release.ts",
-    right: "proofs.doubtOf(file)",
-    wrong: "proofs.doubtOf({ ...file, verdict: { ...verdict, copies: [verdict.copies[0]] } })",
+    right: "check.obstacleTo(file, dryRun",
+    wrong: "check.obstacleTo({ ...file, rule: file.rule && " +
+      "{ ...file.rule, copies: file.rule.copies.slice(0, 1) } }, dryRun",
     symptom: /was released with one copy/,
     steps: ["loseBucket"],
   },

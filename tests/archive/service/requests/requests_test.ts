@@ -8,7 +8,7 @@ import { agentOf } from "../../../../archive/agent.ts";
 import { MOST_FILES, MOST_REQUESTS } from "../../../../archive/service/requests/limits.ts";
 import { RequestService } from "../../../../archive/service/requests/service.ts";
 import { VolumeRequests } from "../../../../archive/service/requests/volume_requests.ts";
-import { releasePass } from "../../../../archive/transfer/space/release.ts";
+import { releasePass } from "../../../../archive/transfer/space/release_pass.ts";
 import { StageQueue } from "../../../../archive/transfer/stage/queue.ts";
 import { Stager } from "../../../../archive/transfer/stage/stager.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";

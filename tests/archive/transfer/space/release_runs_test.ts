@@ -5,7 +5,7 @@ import { pin } from "../../../../archive/service/requests/pins.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
 import { FOREVER } from "../../../../archive/stored/state/queues.ts";
 import { agentOf } from "../../../../archive/agent.ts";
-import { releaseOldest } from "../../../../archive/transfer/space/release.ts";
+import { releaseOldest } from "../../../../archive/transfer/space/release_queue.ts";
 import { EIO } from "../../../../format/errno.ts";
 import { errnoError } from "../../../../fs/io/errors.ts";
 import { isMountLost } from "../../../../fs/live/volume.ts";
