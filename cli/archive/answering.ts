@@ -5,12 +5,9 @@
  */
 
 import { setPriority } from "node:os";
-import * as v from "valibot";
 import { Monitor } from "../../archive/base/monitor.ts";
 import { answer } from "../../archive/service/query/answer.ts";
-import { QUESTION, type Question } from "../../archive/service/query/question.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
-import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { printLine } from "../terminal/output.ts";
 import { openEnv } from "../../archive/host/env.ts";
@@ -21,25 +18,13 @@ const NICENESS = 10;
 
 const send = (message: Message): void => printLine(JSON.stringify(message));
 
-function questionIn(text: string): Question {
-  try {
-    return v.parse(QUESTION, JSON.parse(text));
-  } catch {
-    throw new FsError(
-      EINVAL,
-      "the agent does not understand the question: is it of another version?",
-    );
-  }
-}
-
 export async function answerQuestion(): Promise<void> {
   setPriority(NICENESS);
   const input: QuestionInput = await new Response(Deno.stdin.readable).json(), { viewer } = input;
   try {
-    const question = questionIn(input.question);
     await using env = await openEnv(input.config, new Monitor((note) => send({ note })));
     await requireWayTo(env.config.mount, viewer);
-    await answer(await openArchive(env), viewer, question, send);
+    await answer(await openArchive(env), viewer, input.question, send);
   } catch (thrown) {
     let e = thrown;
     while (e instanceof SuppressedError) e = e.suppressed;

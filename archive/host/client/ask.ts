@@ -8,14 +8,11 @@ import { basename, dirname, resolve } from "node:path";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import type { Counterpart, NoCounterpart } from "../../service/query/counterparts.ts";
 import type { Question, Send, ShownSafety } from "../../service/query/question.ts";
-import { EACCES, EAGAIN, EINVAL, ENOENT, ENOTDIR } from "../../../format/errno.ts";
+import { EACCES, EINVAL, ENOENT, ENOTDIR } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { type MountEntry, mountTable } from "../../../fs/sys/mount_table.ts";
 import { exists, realPath, resolvePath } from "../../../fs/sys/paths.ts";
-import { pause } from "../../../fs/sys/pause.ts";
 import type { CommandContext } from "../context.ts";
-
-const BUSY_TRIES = 20, BUSY_MS = 500;
 
 type Without<T, Key extends string> = T extends unknown ? Omit<T, Key> : never;
 export type PathlessQuestion = Without<Question, "path">;
@@ -107,38 +104,21 @@ export function ask(
 }
 
 /**
- * Like `ask`, but retries on EAGAIN, because the agent accepts only a few questions from each user
- * at once. Returns the failure instead of throwing it, or null on success.
- */
-async function askInTurn(
-  report: CommandContext,
-  path: string,
-  question: PathlessQuestion,
-  to: Receiver,
-) {
-  for (let tries = 1;; tries++) {
-    const failure = await ask(report, path, question, to).catch(rethrowIfFatal);
-    if (failure?.errno !== EAGAIN || tries === BUSY_TRIES) return failure ?? null;
-    await pause(BUSY_MS);
-  }
-}
-
-/**
  * Asks for the state of the copies of the files `inos`, in the volume that contains `path`. Returns
  * the answers keyed by inode number, and also the error if the answers are incomplete.
  */
 export async function askSafety(report: CommandContext, path: string, inos: number[]) {
   const judged = new Map<number, ShownSafety>();
   const keep: Send = (reply) => void ("safety" in reply && judged.set(reply.ino, reply));
-  return { judged, failure: await askInTurn(report, path, { kind: "safety", inos }, () => keep) };
+  const asked = ask(report, path, { kind: "safety", inos }, () => keep);
+  return { judged, failure: await asked.catch(rethrowIfFatal) ?? null };
 }
 
 export async function askCounterparts(report: CommandContext, path: string, names: string[]) {
   const all: (Counterpart | NoCounterpart)[] = [];
-  const failure = await askInTurn(report, path, { kind: "counterparts", names }, () => {
-    all.length = 0;
-    return (reply) => void ("counterpart" in reply && all.push(reply.counterpart));
-  });
+  const keep: Send = (reply) => void ("counterpart" in reply && all.push(reply.counterpart));
+  const asked = ask(report, path, { kind: "counterparts", names }, () => keep);
+  const failure = await asked.catch(rethrowIfFatal);
   if (failure) throw new FsError(failure.errno, `copies are not known: ${failure.message}`);
   return all;
 }

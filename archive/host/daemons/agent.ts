@@ -1,5 +1,5 @@
 /**
- * The daemon behind `archive run`. It runs the agent, its sockets and its metrics, and reloads the
+ * The daemon behind `archive run`. It runs the agent, its socket and its metrics, and reloads the
  * configuration. When the mount goes away, the daemon waits for a new mount and continues.
  *
  * Invariant: while it waits, the daemon keeps nothing open in the old mount, so that mount can end.
@@ -23,7 +23,9 @@ import { ConfigWatch } from "./config_watch.ts";
 import { configBytes, openEnv, uidOf } from "../env.ts";
 import { QuestionService } from "../sockets/question_server.ts";
 import { Reloader, requireOneTapeHost } from "./reload.ts";
-import { RequestSocket } from "../sockets/request_server.ts";
+import { RequestCalls } from "../sockets/request_server.ts";
+import { socketNamesOf } from "../sockets/socket_client.ts";
+import { SocketServer } from "../sockets/socket_server.ts";
 import { systemWallClock } from "../wall_clock.ts";
 
 const MOUNT_POLL_MS = 500, UNMOUNT_POLL_MS = 1000;
@@ -118,18 +120,21 @@ export class AgentDaemon implements Disposable {
     monitor.clear("mount");
     monitor.dropAll();
     await using reloader = new Reloader(env, archive);
-    await using questions = mount &&
-      new QuestionService(this.#forQuestions(), mount, archive.id, monitor);
-    // Open the socket before logging "serving", since whoever reads that line may ask at once.
-    await questions?.opened;
     const reloadable = { ...archive, inForce: reloader.inForce };
-    await using _requests = mount && new RequestSocket(inBackground(reloadable), mount);
+    using questions = new QuestionService(this.#forQuestions(), archive.id, monitor);
+    const requests = new RequestCalls(inBackground(reloadable), path);
+    await using socket = mount && new SocketServer(socketNamesOf(mount), {
+      questions: (caller, sent) => questions.answer(caller, sent),
+      requests: (caller, sent) => requests.answer(caller, sent),
+      warn: (e) => monitor.log(`warning: a user cannot reach the agent: ${e.message}`),
+    });
+    // Open the socket before logging "serving", since whoever reads that line may ask at once.
+    await socket?.opened;
     const reloading = this.#watch.run(env.clock, async (bytes, isAsked) => {
       const next = parseConfig(this.#path, bytes, uidOf);
       await reloader.take(next, isAsked, () => this.#moveMetrics(next.metrics));
       [this.config, this.#bytes] = [next, bytes];
-      const forQuestions = this.#forQuestions();
-      questions?.reconfigure(forQuestions);
+      questions.config = this.#forQuestions();
     }).catch((e: unknown) => ending.abort(e));
     monitor.log(`serving ${config.mount}${stageOnly ? ", staging only" : ""}`);
     const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);

@@ -1,16 +1,16 @@
 /**
- * The client of the socket on which an agent answers the questions of ordinary users
+ * The client through which an ordinary user asks the host's agent a question
  * (question_server.ts). The client sends one line with a `Question`, and receives one line for each
  * `Message`.
  */
 
+import type { Socket } from "node:net";
 import type { Viewer } from "../../service/query/access.ts";
 import type { Question, QuestionReply, Send } from "../../service/query/question.ts";
 import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { runtimeDir } from "../../../fs/sys/host_dirs.ts";
 import type { MountEntry } from "../../../fs/sys/mount_table.ts";
-import { answersTo, type CallFailure, connection } from "./socket_client.ts";
+import { answersTo, type CallFailure, connection, socketNamesOf } from "./socket_client.ts";
 
 /**
  * How long the agent may stay silent, by the kind of question. The limit for `safety` is short,
@@ -28,12 +28,11 @@ export type Message = QuestionReply | { readonly note: string } | CallFailure;
 export interface QuestionInput {
   readonly config: string;
   readonly viewer: Viewer;
-  /** The text that the user sent, not yet parsed or validated. */
-  readonly question: string;
+  readonly question: Question;
 }
 
-export const socketOf = ({ device }: MountEntry): string =>
-  `${runtimeDir()}/questions/${device}.socket`;
+export const takesNoQuestions = (mountPoint: string): FsError =>
+  new FsError(EIO, `no archive agent on this host takes questions about ${mountPoint}`);
 
 export async function askAgent(
   mount: MountEntry,
@@ -41,15 +40,13 @@ export async function askAgent(
   send: Send,
   note: (line: string) => void,
 ): Promise<void> {
-  const socket = await connection(socketOf(mount));
-  if (socket === null) {
-    throw new FsError(EIO, `no archive agent on this host takes questions about ${mount.target}`);
-  }
-  const silenceMs = SILENCE_MS[question.kind];
-  if (silenceMs !== undefined) {
-    socket.setTimeout(silenceMs, () => socket.destroy(new FsError(EIO, "the agent is silent")));
-  }
-  for await (const message of answersTo<Exclude<Message, CallFailure>>(socket, question, EIO)) {
+  const open = async (): Promise<Socket> => {
+    const socket = await connection(socketNamesOf(mount).questions);
+    if (socket === null) throw takesNoQuestions(mount.target);
+    const giveUp = () => socket.destroy(new FsError(EIO, "the agent is silent"));
+    return socket.setTimeout(SILENCE_MS[question.kind] ?? 0, giveUp);
+  };
+  for await (const message of answersTo<Exclude<Message, CallFailure>>(open, question, EIO)) {
     if ("note" in message) note(message.note);
     else await send(message);
     if ("asOf" in message) return;

@@ -1,97 +1,75 @@
 /**
- * The agent's server for the questions of ordinary users, such as `find` and `du`. Each question
+ * Answers the questions of ordinary users, such as `find` and `du`. Each question
  * gets its own process (cli/archive/answering.ts). A question thus cannot hold up the agent, and
  * can be killed when its user disconnects.
  *
- * Invariant: the user's identity comes from the kernel. Nothing that a user sends becomes a
- * command-line argument of that process.
+ * Invariant: nothing that a user sends becomes a command-line argument of that process.
  */
 
 import { spawn } from "node:child_process";
-import type { Socket } from "node:net";
 import type { Monitor } from "../../base/monitor.ts";
 import type { Config } from "../../base/policy/config.ts";
 import { ROOT, type Viewer } from "../../service/query/access.ts";
+import { QUESTION, type Question } from "../../service/query/question.ts";
 import { treeIndexName } from "../../stored/tree/open.ts";
-import { EAGAIN, EINVAL } from "../../../format/errno.ts";
-import type { MountEntry } from "../../../fs/sys/mount_table.ts";
 import { exists } from "../../../fs/sys/paths.ts";
 import { selfArgs } from "../../../fs/sys/self.ts";
 import { ANSWERING } from "./answering_flag.ts";
-import { type QuestionInput, socketOf } from "./question_client.ts";
-import type { CallFailure } from "./socket_client.ts";
-import { refuse, SocketServer } from "./socket_server.ts";
+import { type Caller, understood } from "./caller.ts";
+import { type Message, type QuestionInput, takesNoQuestions } from "./question_client.ts";
+import { UserSlots } from "./user_slots.ts";
 
-const MOST_PER_USER = 2, MOST_AT_ONCE = 16;
-const MOST_CHARS = 1 << 20, SILENCE_MS = 10_000;
+const MOST_PER_USER = 2, MOST_WALKS = 16, MOST_LOOKUPS = 8;
+/** A question that has waited this long for its turn is told so. */
+const NOTE_MS = 2_000;
+const WAITING: Message = { note: "waiting for the agent, which is answering other questions" };
 /** If this host has an index of the tree, it is updated this often, so that questions stay fast. */
 const UPKEEP_MS = 300_000;
 
-function refusal(ofUser: number, ofAll: number): CallFailure | null {
-  if (ofUser < MOST_PER_USER && ofAll < MOST_AT_ONCE) return null;
-  const whose = ofUser >= MOST_PER_USER ? `${ofUser} of your` : `${MOST_AT_ONCE}`;
-  return { errno: EAGAIN, failure: `the agent is answering ${whose} questions: try again later` };
-}
+/** Whether the question walks a tree. It can then take hours, and waits while its reader does. */
+const isWalk = ({ kind }: Question): boolean => ["find", "at", "deleted", "du"].includes(kind);
 
-/**
- * Reads the question from `socket`. Returns null if the user disconnects or does not finish the
- * question in time. The socket keeps being read afterwards, so that a later disconnect is noticed.
- */
-function questionFrom(socket: Socket): Promise<string | null> {
-  const { promise, resolve } = Promise.withResolvers<string | null>();
-  const silence = setTimeout(() => resolve(null), SILENCE_MS);
-  let text = "";
-  const take = (more: string) => {
-    text += more;
-    if (!more.includes("\n") && text.length <= MOST_CHARS) return;
-    socket.off("data", take);
-    resolve(text);
-  };
-  socket.setEncoding("utf8").on("data", take).on("close", () => resolve(null));
-  return promise.finally(() => clearTimeout(silence));
-}
-
-export class QuestionService implements AsyncDisposable {
-  readonly #server: SocketServer;
+export class QuestionService implements Disposable {
+  /** Walks have a queue of their own, so that `find | xargs status` cannot wait for itself. */
+  readonly #walks = new UserSlots(MOST_PER_USER, MOST_WALKS);
+  readonly #lookups = new UserSlots(MOST_PER_USER, MOST_LOOKUPS);
   readonly #end = new AbortController();
   readonly #timer = setInterval(() => this.#tend(), UPKEEP_MS);
   #isUpdating = false;
 
+  /** A new `config` applies to the questions that start afterwards. */
   constructor(
-    private config: Config & { readonly path: string },
-    mount: MountEntry,
+    public config: Config & { readonly path: string },
     private readonly archive: string,
     private readonly monitor: Monitor,
-  ) {
-    this.#server = new SocketServer(socketOf(mount), {
-      refusal,
-      answer: (socket, viewer) => this.#accept(socket, viewer),
-      warn: (e) => this.#warn(e),
-    });
-    this.#server.setOpen(config.userQuestions);
-  }
+  ) {}
 
-  get opened(): Promise<void> {
-    return this.#server.opened;
-  }
-
-  /** Switches to a new configuration. Questions that are being answered are not interrupted. */
-  reconfigure(config: Config & { readonly path: string }): void {
-    this.config = config;
-    this.#server.setOpen(config.userQuestions);
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
+  [Symbol.dispose](): void {
     clearInterval(this.#timer);
     this.#end.abort();
-    await this.#server[Symbol.asyncDispose]();
+  }
+
+  async answer(caller: Caller, sent: unknown): Promise<void> {
+    if (!this.config.userQuestions) throw takesNoQuestions(this.config.mount);
+    const question = understood(QUESTION, sent), gone = caller.untilGone();
+    const note = isWalk(question) ? setTimeout(() => caller.send(WAITING), NOTE_MS) : undefined;
+    const queue = isWalk(question) ? this.#walks : this.#lookups;
+    await queue.run(caller.viewer.uid, caller.left, async () => {
+      clearTimeout(note);
+      const child = this.#start(caller.viewer, question);
+      child.stdout.pipe(caller.socket);
+      await Promise.race([gone, new Promise((resolve) => child.on("close", resolve))]);
+      child.kill("SIGKILL");
+    });
+    // The user may still be reading the end of the answer.
+    await gone;
   }
 
   #tend(): void {
     const index = `${this.config.index}/${treeIndexName(this.archive)}/current`;
     if (this.#isUpdating || !exists(index)) return;
     this.#isUpdating = true;
-    const child = this.#answer(ROOT, JSON.stringify({ kind: "du", path: "", by: "project" }));
+    const child = this.#start(ROOT, { kind: "du", path: "", by: "project" });
     child.stdout.resume();
     child.on("close", () => this.#isUpdating = false);
   }
@@ -100,20 +78,7 @@ export class QuestionService implements AsyncDisposable {
     this.monitor.log(`warning: users cannot ask questions: ${message}`);
   }
 
-  async #accept(socket: Socket, viewer: Viewer): Promise<void> {
-    const closed = new Promise((resolve) => socket.on("close", resolve));
-    const question = await questionFrom(socket);
-    if (question === null) return;
-    if (question.length > MOST_CHARS) {
-      return await refuse(socket, { errno: EINVAL, failure: "the question is too long" });
-    }
-    const child = this.#answer(viewer, question);
-    child.stdout.pipe(socket);
-    await closed;
-    child.kill("SIGKILL");
-  }
-
-  #answer(viewer: Viewer, question: string) {
+  #start(viewer: Viewer, question: Question) {
     const child = spawn(Deno.execPath(), [...selfArgs(), "archive", "du"], {
       env: { ...Deno.env.toObject(), [ANSWERING]: "1" },
       stdio: ["pipe", "pipe", "inherit"],

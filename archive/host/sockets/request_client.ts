@@ -13,14 +13,18 @@ import type {
   RequestStatus,
   SubmitOptions,
 } from "../../service/requests/api.ts";
-import { EBUSY, ECONNREFUSED, ECONNRESET, ENOTCONN } from "../../../format/errno.ts";
+import { ECONNREFUSED, ECONNRESET, ENOTCONN } from "../../../format/errno.ts";
 import { isDead } from "../../../fs/fuse/mount.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { runtimeDir } from "../../../fs/sys/host_dirs.ts";
-import { mountAt, type MountEntry } from "../../../fs/sys/mount_table.ts";
-import { pause } from "../../../fs/sys/pause.ts";
+import { mountAt } from "../../../fs/sys/mount_table.ts";
 import { lookUpInMount, rechecked } from "../client/recheck.ts";
-import { answersTo, type CallFailure, connection, sendLine } from "./socket_client.ts";
+import {
+  answersTo,
+  type CallFailure,
+  connection,
+  sendLine,
+  socketNamesOf,
+} from "./socket_client.ts";
 
 export type SocketCall =
   | { readonly call: "submit"; readonly options: SubmitOptions }
@@ -38,15 +42,11 @@ export type Answer =
 
 /** A line of paths ends once it has this many characters. */
 const LINE_CHARS = 100_000;
-const BUSY_MS = 200;
 /**
  * The client gives up on a mount that has been dead for this long. Such a mount may stay dead for
  * ever: a container, for example, does not see the mount that replaces it.
  */
 const DEAD_MS = 600_000;
-
-export const requestSocketOf = ({ device }: MountEntry): string =>
-  `${runtimeDir()}/questions/${device}.requests`;
 
 type EncodedPaths = readonly unknown[];
 
@@ -107,23 +107,9 @@ export class AgentRequests implements Requests {
     return Array.fromAsync(this.#items<T>(call, paths));
   }
 
-  /**
-   * Makes a call, and retries while the agent is busy. The agent is often busy when many batch jobs
-   * of one user start at the same moment.
-   */
-  async *#items<T>(call: SocketCall, paths: EncodedPaths = []): AsyncIterable<T> {
-    for (;; await pause(BUSY_MS * (1 + Math.random()))) {
-      try {
-        return yield* this.#once<T>(call, paths);
-      } catch (e) {
-        if (!(e instanceof FsError && e.errno === EBUSY)) throw e;
-      }
-    }
-  }
-
   async #connect(): Promise<Socket> {
     const { mountPoint } = this, mount = mountAt(mountPoint);
-    const socket = mount && await connection(requestSocketOf(mount));
+    const socket = mount && await connection(socketNamesOf(mount).requests);
     this.#deadSince = mount && !socket && await isDead(mount)
       ? this.#deadSince ?? this.now()
       : null;
@@ -133,12 +119,13 @@ export class AgentRequests implements Requests {
       : new FsError(ECONNREFUSED, `no archive agent on this host serves ${mountPoint}`);
   }
 
-  async *#once<T>(call: SocketCall, paths: EncodedPaths): AsyncIterable<T> {
-    const socket = await this.#connect();
-    for await (const answer of answersTo<Exclude<Answer, CallFailure>>(socket, call, ECONNRESET)) {
+  async *#items<T>(call: SocketCall, paths: EncodedPaths = []): AsyncIterable<T> {
+    let socket: Socket;
+    const open = async () => socket = await this.#connect();
+    for await (const answer of answersTo<Exclude<Answer, CallFailure>>(open, call, ECONNRESET)) {
       // Do not await the sending, because the agent's refusal can arrive at any time and must be
       // read.
-      if ("go" in answer) sendPaths(socket, paths).catch((e) => socket.destroy(e));
+      if ("go" in answer) sendPaths(socket!, paths).catch((e) => socket.destroy(e));
       else {
         yield* answer.items as T[];
         if (answer.isLast) return;

@@ -1,11 +1,30 @@
 /**
- * The code that the clients of the agent's two sockets share. Both ends send lines of JSON, and
- * each call uses its own connection.
+ * The user's end of the agent's socket (socket_server.ts), for question_client.ts and
+ * request_client.ts. Both ends send lines of JSON, and each call uses its own connection.
  */
 
 import { connect, type Socket } from "node:net";
-import { E2BIG } from "../../../format/errno.ts";
+import { E2BIG, EAGAIN, EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { runtimeDir } from "../../../fs/sys/host_dirs.ts";
+import type { MountEntry } from "../../../fs/sys/mount_table.ts";
+import { pause } from "../../../fs/sys/pause.ts";
+
+const BUSY_MS = 200;
+
+/**
+ * Both names lead to the same socket. Older commands and agents have a socket of their own at each
+ * name, so a call uses the name of its kind.
+ */
+export interface SocketNames {
+  readonly requests: string;
+  readonly questions: string;
+}
+
+export function socketNamesOf({ device }: Pick<MountEntry, "device">): SocketNames {
+  const stem = `${runtimeDir()}/questions/${device}`;
+  return { requests: `${stem}.requests`, questions: `${stem}.socket` };
+}
 
 /** The last line of a call that was refused or has failed. */
 export interface CallFailure {
@@ -49,23 +68,37 @@ export async function* linesOf(socket: Socket, mostChars = Infinity): AsyncItera
  * Sends a call, and yields its answers. The caller must stop iterating after the last answer. A
  * `CallFailure` is thrown as an `FsError`. If the connection ends before the last answer, throws an
  * `FsError` with `endedErrno`. The socket is closed in every case.
+ *
+ * If the agent turns the call away as busy, the call is repeated on a new connection. An agent does
+ * that only under a flood of calls, or if it is of an older version, which has no queue.
  */
 export async function* answersTo<T extends object>(
-  socket: Socket,
+  open: () => Promise<Socket>,
   call: object,
   endedErrno: number,
 ): AsyncIterable<T> {
-  try {
-    socket.write(`${JSON.stringify(call)}\n`);
-    for await (const line of linesOf(socket)) {
-      const answer: T | CallFailure = JSON.parse(line);
-      if ("failure" in answer) throw new FsError(answer.errno, answer.failure);
-      yield answer;
+  for (let isBusy = true; isBusy;) {
+    const socket = await open();
+    let isFirst = true;
+    isBusy = false;
+    try {
+      socket.write(`${JSON.stringify(call)}\n`);
+      for await (const line of linesOf(socket)) {
+        const answer: T | CallFailure = JSON.parse(line);
+        if ("failure" in answer) {
+          isBusy = isFirst && [EBUSY, EAGAIN].includes(answer.errno);
+          if (isBusy) break;
+          throw new FsError(answer.errno, answer.failure);
+        }
+        isFirst = false;
+        yield answer;
+      }
+    } catch (e) {
+      if (!["ECONNRESET", "EPIPE"].includes((e as { code?: string })?.code ?? "")) throw e;
+    } finally {
+      socket.destroy();
     }
-  } catch (e) {
-    if (!["ECONNRESET", "EPIPE"].includes((e as { code?: string })?.code ?? "")) throw e;
-  } finally {
-    socket.destroy();
+    if (isBusy) await pause(BUSY_MS * (1 + Math.random()));
   }
   throw new FsError(endedErrno, "the agent has ended before its answer did");
 }

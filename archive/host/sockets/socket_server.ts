@@ -1,34 +1,43 @@
 /**
- * The code that the servers of the agent's two sockets share. Every user of the host can connect to
- * these sockets.
+ * The agent's socket, to which every user of the host can connect. Each connection carries one call:
+ * a question (question_server.ts), or a call about stage requests (request_server.ts).
  *
  * Invariants:
  * - The caller's identity comes from the kernel.
- * - A failed call never ends the agent.
+ * - A call that cannot start yet waits in a queue.
+ * - Whatever a user sends, and however slowly, the server uses bounded memory and still serves the
+ *   other users. A failed call never ends the agent.
  */
 
 import { createServer, type Socket } from "node:net";
-import { dirname } from "node:path";
-import { exists } from "../../../fs/sys/paths.ts";
+import { basename, dirname } from "node:path";
+import { rmSync } from "node:fs";
+import { EBUSY } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
 import { peerOf } from "../../../fs/sys/peer.ts";
 import type { Viewer } from "../../service/query/access.ts";
-import { type CallFailure, connection, sendLine } from "./socket_client.ts";
+import { Caller } from "./caller.ts";
+import { type CallFailure, connection, sendLine, type SocketNames } from "./socket_client.ts";
+import { UserSlots } from "./user_slots.ts";
 
 /**
  * The interval between attempts to listen. Another agent on this mount may own the socket, and this
  * agent takes the socket over once that agent has ended.
  */
 const RETRY_MS = 10_000;
+/** The server reads so many calls of one user at once. Her other calls take no memory yet. */
+const READ_PER_USER = 32;
+/** A user's further connections are turned away, because each takes one of our descriptors. */
+const OPEN_PER_USER = 1024;
+const BUSY: CallFailure = { errno: EBUSY, failure: "the agent is busy" };
 
-export interface Protocol {
-  /**
-   * Returns the failure with which to refuse a new call, or null to accept it. `ofUser` and `ofAll`
-   * count the running calls of the same user and of all users.
-   */
-  refusal(ofUser: number, ofAll: number): CallFailure | null;
-  /** Handles one call. The server closes the socket when the returned promise settles. */
-  answer(socket: Socket, viewer: Viewer): Promise<void>;
-  warn(error: Error): void;
+/** Answers one call, whose first line is `sent`. An FsError that it throws is sent to the user. */
+export type Answerer = (caller: Caller, sent: unknown) => Promise<void>;
+
+export interface Services {
+  readonly questions: Answerer;
+  readonly requests: Answerer;
+  readonly warn: (error: Error) => void;
 }
 
 /**
@@ -38,64 +47,77 @@ export interface Protocol {
 const viewerOf = (socket: Socket): Viewer =>
   peerOf((socket as unknown as { _handle: { fd: number } })._handle.fd);
 
-export const refuse = (socket: Socket, failure: CallFailure): Promise<void> =>
-  sendLine(socket, JSON.stringify(failure)).then(() => void socket.destroy());
+const isQuestion = (sent: unknown): boolean => sent instanceof Object && "kind" in sent;
 
 export class SocketServer implements AsyncDisposable {
   readonly #server = createServer((socket) => this.#accept(socket));
-  readonly #calls = new Map<Socket, { uid: number; done: Promise<void> }>();
-  readonly #timer = setInterval(() => this.setOpen(this.#isOpen), RETRY_MS);
-  #isOpen = false;
-  /** Resolves when the last attempt to listen has succeeded or failed. */
-  opened: Promise<void> = Promise.resolve();
+  readonly #calls = new Map<Socket, Promise<void>>();
+  readonly #slots = new UserSlots(READ_PER_USER);
+  readonly #timer = setInterval(() => this.#listen().catch(this.#warn), RETRY_MS);
+  #isEnded = false;
+  /** Resolves when the first attempt to listen has succeeded or failed. */
+  readonly opened: Promise<void>;
 
-  constructor(private readonly path: string, private readonly protocol: Protocol) {
+  constructor(private readonly names: SocketNames, private readonly services: Services) {
     this.#server.on("error", this.#warn);
-  }
-
-  /** Starts or stops accepting new calls. Calls in progress continue. */
-  setOpen(isOpen: boolean): void {
-    this.#isOpen = isOpen;
-    if (isOpen === this.#server.listening) return;
-    if (isOpen) this.opened = this.#listen().catch(this.#warn);
-    else this.#server.close();
+    this.opened = this.#listen().catch(this.#warn);
   }
 
   async #listen(): Promise<void> {
-    const { path } = this, other = await connection(path);
-    if (other !== null || !this.#isOpen || this.#server.listening) return void other?.destroy();
+    if (this.#server.listening) return;
+    const { requests: path, questions: link } = this.names, other = await connection(path);
+    if (other !== null || this.#isEnded || this.#server.listening) return void other?.destroy();
     Deno.mkdirSync(dirname(path), { recursive: true });
     Deno.chmodSync(dirname(path), 0o755);
-    if (exists(path)) Deno.removeSync(path);
+    for (const old of [path, link]) rmSync(old, { force: true });
+    Deno.symlinkSync(basename(path), link);
     this.#server.listen({ path, readableAll: true, writableAll: true });
   }
 
   readonly #warn = (error: Error): void => {
-    if (this.#isOpen) this.protocol.warn(error);
+    if (!this.#isEnded) this.services.warn(error);
   };
 
   #accept(socket: Socket): void {
     socket.on("error", () => socket.destroy());
     try {
-      const viewer = viewerOf(socket), { uid } = viewer, calls = this.#calls;
-      const own = calls.values().filter((call) => call.uid === uid).toArray().length;
-      const refusal = this.protocol.refusal(own, calls.size);
-      if (refusal !== null) return void refuse(socket, refusal);
-      const done = this.protocol.answer(socket, viewer).catch(this.#warn).finally(() => {
-        calls.delete(socket);
+      const caller = new Caller(socket, viewerOf(socket)), { uid } = caller.viewer;
+      const answered = this.#slots.callsOf(uid) < OPEN_PER_USER
+        ? this.#slots.run(uid, caller.left, () => this.#answer(caller))
+        : sendLine(socket, JSON.stringify(BUSY));
+      const done = answered.catch((e) => e === caller.left.reason || this.#warn(e)).then(() => {
+        this.#calls.delete(socket);
         socket.destroy();
       });
-      calls.set(socket, { uid, done });
+      this.#calls.set(socket, done);
     } catch (e) {
       this.#warn(e as Error);
       socket.destroy();
     }
   }
 
+  async #answer(caller: Caller): Promise<void> {
+    try {
+      const sent = await caller.receive();
+      await this.services[isQuestion(sent) ? "questions" : "requests"](caller, sent);
+    } catch (thrown) {
+      let e = thrown;
+      while (e instanceof SuppressedError) e = e.suppressed;
+      if (caller.left.aborted || this.#isEnded) return;
+      if (!(e instanceof FsError)) throw e;
+      await caller.send({ errno: e.errno, failure: e.message } satisfies CallFailure);
+    }
+    await caller.finish();
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
+    this.#isEnded = true;
     clearInterval(this.#timer);
-    this.setOpen(false);
+    if (this.#server.listening) {
+      rmSync(this.names.questions, { force: true });
+      this.#server.close();
+    }
     for (const socket of this.#calls.keys()) socket.destroy();
-    await Promise.all(this.#calls.values().map(({ done }) => done));
+    await Promise.all(this.#calls.values());
   }
 }
