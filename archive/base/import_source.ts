@@ -27,9 +27,16 @@ export interface DirectoryAddress {
   readonly exactIno?: string | undefined;
   /** The directory's creation time, if its filesystem reports one. */
   readonly born?: string | undefined;
+  /** True if the filesystem may give the directory another inode number at any time. */
+  readonly isInoMadeUp?: true | undefined;
 }
 
-export const hasSameInode = (stored: DirectoryAddress, now: DirectoryAddress): boolean =>
+/**
+ * Whether two addresses with one path can be the same directory. Inode numbers that a filesystem
+ * makes up prove nothing, so the caller must then recognize the source by its files.
+ */
+export const mayBeSameDirectory = (stored: DirectoryAddress, now: DirectoryAddress): boolean =>
+  stored.isInoMadeUp && now.isInoMadeUp ||
   stored.ino === now.ino && (stored.exactIno ?? now.exactIno) === now.exactIno;
 
 /** The address of a bucket. Each field means the same as the S3 target's setting of that name. */
@@ -41,15 +48,39 @@ export interface BucketSourceAddress {
   readonly virtual_hosted?: boolean | undefined;
 }
 
+/** Recognizes one state of a source's file or object. Compare two with `isSameFile`. */
+export interface FileIdentity {
+  /** A text that changes whenever the file changes. For a file, it begins with the inode number. */
+  readonly identity: string;
+  /**
+   * True if the filesystem may give the file another inode number at any time. The number stays in
+   * `identity` because older agents compare the whole text.
+   */
+  readonly isInoMadeUp?: true | undefined;
+  /**
+   * A hash of the file's first bytes, if the file is on a disk with made-up inode numbers. It tells
+   * two memory cards apart whose files have the same names, sizes and times.
+   */
+  readonly head?: string | undefined;
+}
+
+export const withoutIno = (identity: string): string => identity.replace(/^\S+/, "0");
+
+/** Whether the file that is found `now` is the one that was `listed`, and has not changed. */
+export const isSameFile = (listed: FileIdentity, now: FileIdentity): boolean =>
+  (listed.head ?? now.head) === (now.head ?? listed.head) &&
+  (listed.isInoMadeUp
+    ? withoutIno(listed.identity) === withoutIno(now.identity)
+    : listed.identity === now.identity);
+
 /** Says where the contents of one file are in a source. The location is stored in the volume. */
-export interface SourceLocation {
+export interface SourceLocation extends FileIdentity {
   /**
    * The path of the file, object or tar file in the source that holds the contents. For a member of
    * a stream, this is the member's own path.
    */
   readonly path: string;
-  /** A text that changes whenever the file at `path` changes. */
-  readonly identity: string;
+
   /** The size of the contents. */
   readonly size: number;
   /**
@@ -116,6 +147,8 @@ export interface SourceEntry extends SourceFields {
   readonly isInZip?: boolean | undefined;
   /** True for a directory below the root on which another filesystem is mounted. */
   readonly isMountPoint?: boolean | undefined;
+  /** True for an automounter's own directory, which may have names that it does not list. */
+  readonly mayHideNames?: boolean | undefined;
   /**
    * The contents of a regular file in a stream. They must be read before the next entry is
    * requested. Unless `isInZip` is set, they can be read only once. For a hard link to an earlier
@@ -207,6 +240,7 @@ export type NotChecked =
   | "no_checksum"
   | "code_page"
   | "attributes"
+  | "automount"
   | "bag"
   | "overwritten"
   | "replaced"

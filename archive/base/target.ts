@@ -126,6 +126,8 @@ export interface Target extends Disposable {
    * volume.
    */
   readonly unfiltered?: Target;
+  /** Set for an encrypted or compressed target: the same objects, as they are stored. */
+  readonly raw?: Target;
   /** Returns the real paths or addresses of what the target depends on: its objects and its key. */
   locations?(): Promise<string[]>;
   /**

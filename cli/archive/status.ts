@@ -77,6 +77,7 @@ const NOT_CHECKED: Record<NotChecked, string> = {
   attributes: "attributes that were left out",
   overwritten: "the earlier contents of files that were changed before their copy",
   replaced: "members that later ones of the same name have replaced",
+  automount: "names that an automounter does not list",
   bag: "the manifests of a bag",
   pipe: "earlier streams, and what the maker of this one left out",
   older_version: "the number of files, which an older version did not count",

@@ -5,7 +5,7 @@
  * Invariant: a name that cannot be examined or listed still gets an entry, which holds the error.
  */
 
-import { O_NOFOLLOW, O_PATH, S_IFLNK, S_IFMT } from "../../../format/linux.ts";
+import { O_DIRECTORY, O_NOFOLLOW, O_PATH, S_IFLNK, S_IFMT } from "../../../format/linux.ts";
 import { textOfBytes } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { type LiveFile, openFile } from "../../../fs/live/file.ts";
@@ -67,9 +67,9 @@ export class OriginalTree {
 
   constructor(private readonly top: string) {}
 
-  /** Opens an entry with O_PATH. */
-  open(name: string): Promise<LiveFile> {
-    const flags = O_PATH | (name === "" ? 0 : O_NOFOLLOW);
+  /** Opens an entry with O_PATH and the flags `more`. */
+  open(name: string, more = 0): Promise<LiveFile> {
+    const flags = O_PATH | more | (name === "" ? 0 : O_NOFOLLOW);
     return openFile(pathBelow(this.top, name), { flags, blocking: true });
   }
 
@@ -106,11 +106,14 @@ export class OriginalTree {
   }
 
   async #look(name: string): Promise<Original> {
-    await using file = await this.open(name);
-    const stat = await file.stat(), isLink = (stat.mode & S_IFMT) === S_IFLNK;
+    await using found = await this.open(name);
+    const first = await found.stat(), isLink = (first.mode & S_IFMT) === S_IFLNK;
+    // Open a directory again as such, since only that makes the kernel mount an idle automount.
+    await using dir = isDirectory(first) ? await this.open(name, O_DIRECTORY) : null;
+    const stat = await dir?.stat() ?? first;
     const mount = this.#mounts.get(stat.device) ??
       mountWith(stat, pathBelow(physical(this.top), name));
     this.#mounts.set(stat.device, mount);
-    return { ...stat, mount, target: isLink ? await targetOf(file) : null };
+    return { ...stat, mount, target: isLink ? await targetOf(found) : null };
   }
 }

@@ -6,7 +6,12 @@
 import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Position, Volume } from "../../../fs/live/volume.ts";
-import { importEvidence, type ImportStatus, importStatuses } from "../../transfer/import/status.ts";
+import {
+  importEvidence,
+  type ImportStatus,
+  importStatuses,
+  targetTraits,
+} from "../../transfer/import/status.ts";
 import { newestPointTime } from "../../stored/points/point.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { type AgentStatus, hasMuteAgent, runningAgents } from "../../transfer/nodes/roster.ts";
@@ -243,8 +248,7 @@ async function readStatus(
     targets.every(({ problem, state }) => problem === null && state !== "went back");
   // Ask for the targets' locations only if every target answers and no copy is lacking. Resolving
   // the path of a target that does not answer would hang.
-  const located = hasAllCopies && imports.length > 0 ? [...archive.targets.values()] : [];
-  const targetLocations = (await Promise.all(located.map((t) => t.locations?.() ?? []))).flat();
+  const traits = hasAllCopies ? await targetTraits(archive, imports) : null;
   const [areIgnored, unserved] = await Promise.all([
     areWaitersIgnored(archive, host),
     unservedHosts(archive),
@@ -279,7 +283,7 @@ async function readStatus(
     rules: await rulesStatus(archive),
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
-    imports: importStatuses(imports, { hasAllCopies, hasLostPack, newestPoint, targetLocations }),
+    imports: importStatuses(imports, { hasAllCopies, hasLostPack, newestPoint, targets: traits }),
     ...packs,
   };
 }

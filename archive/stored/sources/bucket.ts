@@ -169,6 +169,34 @@ export class BucketReader implements Disposable {
 
 interface ListedObject extends SourceLocation {
   readonly modifiedMs: number;
+  /** True if the object, if it is empty, stands for a folder although its key lacks the slash. */
+  readonly marksFolder?: boolean;
+}
+
+/** The content types by which Swift and s3fs mark a folder. */
+const FOLDER_TYPE = /^application\/(x-)?directory\b/;
+
+/**
+ * Sets `marksFolder` on each empty object that has keys below it. Keys are listed in order, so
+ * `a.txt` comes between `a` and `a/b`. An empty object is therefore held back until the listing has
+ * reached or passed the keys below it.
+ */
+async function* withFolderMarkers(
+  objects: AsyncIterable<ListedObject>,
+): AsyncIterable<ListedObject> {
+  // Each held key is the beginning of the next one.
+  const held: ListedObject[] = [];
+  for await (const object of objects) {
+    for (let last; (last = held.at(-1)) !== undefined;) {
+      const next = object.path.startsWith(last.path) ? object.path[last.path.length] : undefined;
+      if (next !== undefined && next < "/") break;
+      held.pop();
+      yield { ...last, marksFolder: next === "/" };
+    }
+    if (object.size === 0 && /[^/]$/.test(object.path)) held.push(object);
+    else yield object;
+  }
+  yield* held;
 }
 
 export class BucketListing implements SourceListing {
@@ -204,8 +232,10 @@ export class BucketListing implements SourceListing {
   }
 
   async find(path: string): Promise<SourceLocation | null> {
-    for await (const { modifiedMs: _, ...location } of this.#objects(path)) {
-      if (location.path === path) return await this.#confirmed(location).catch(away);
+    for await (const object of this.#objects(path)) {
+      if (object.path !== path) continue;
+      const { identity, size } = await this.#confirmed(object).catch(away);
+      return { path, identity, size };
     }
     return null;
   }
@@ -232,7 +262,8 @@ export class BucketListing implements SourceListing {
         };
       }
     };
-    for await (const one of resultsInFlight(READS_AT_ONCE, this.#objects(""), listedOf)) {
+    const objects = withFolderMarkers(this.#objects(""));
+    for await (const one of resultsInFlight(READS_AT_ONCE, objects, listedOf)) {
       if (one !== null) yield one;
     }
   }
@@ -241,11 +272,11 @@ export class BucketListing implements SourceListing {
    * Reads an object that is listed as empty, to learn its real size. Ceph lists objects in a cloud
    * tier with size 0, and Swift does so for segmented objects.
    */
-  async #confirmed<T extends SourceLocation>(object: T): Promise<T> {
+  async #confirmed(object: ListedObject): Promise<ListedObject> {
     if (object.size > 0 || object.path.endsWith("/")) return object;
     const connection = this.#connection, { bucket: Bucket, prefix } = connection.address;
     return await connection.request("read", object.path, async (s3) => {
-      const { Body, ETag, ContentLength } = await s3.getObject({
+      const { Body, ETag, ContentLength, ContentType = "" } = await s3.getObject({
         Bucket,
         Key: prefix + object.path,
       });
@@ -253,14 +284,15 @@ export class BucketListing implements SourceListing {
       let size = ContentLength ?? 0;
       if (size > 0) await body.cancel();
       else for await (const { length } of body) size += length;
-      return size === 0 ? object : { ...object, size, identity: bare(ETag) };
+      if (size > 0) return { ...object, size, identity: bare(ETag) };
+      return FOLDER_TYPE.test(ContentType) ? { ...object, marksFolder: true } : object;
     });
   }
 
-  #entryOf({ modifiedMs, ...location }: ListedObject): ListingItem {
+  #entryOf({ modifiedMs, marksFolder = false, ...location }: ListedObject): ListingItem {
     // Web consoles and s3fs represent a folder by an empty object.
-    const isFolder = location.path.endsWith("/") && location.size === 0;
-    const path = isFolder ? location.path.slice(0, -1) : location.path;
+    const isFolder = (marksFolder || location.path.endsWith("/")) && location.size === 0;
+    const path = isFolder ? location.path.replace(/\/$/, "") : location.path;
     const where = `${this.name}/${location.path}`;
     if (path.split("/").some((name) => /^\.{0,2}$/.test(name))) {
       return { where, problem: "its key is no path: a part of it is empty, . or .." };

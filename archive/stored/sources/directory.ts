@@ -6,7 +6,7 @@
  * - No symbolic link is followed, either in the directory's own path or below it. The source's
  *   users may have replaced any name with a link since the import.
  * - A file's identity is checked before the first read and after each read. The identity includes
- *   the inode number and the ctime, which no user can set.
+ *   the inode number and the ctime, which no user can set, if the filesystem has them.
  * - A hanging file server blocks no other work: each system call on the source runs in another
  *   thread, and has a deadline.
  */
@@ -25,19 +25,21 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { Descriptor, nullFor, openPath } from "../../../fs/live/descriptor.ts";
 import { LiveFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
-import type { Range, Time } from "../../../fs/live/volume.ts";
+import type { Range } from "../../../fs/live/volume.ts";
 import { callInThread } from "../../../fs/sys/call_threads.ts";
 import { O_NONBLOCK } from "../../../fs/sys/libc.ts";
 import type { SystemCalls } from "../../../fs/sys/system_calls.ts";
 import { DamageError, SourceAwayError } from "../../base/errors.ts";
 import {
   type DirectoryAddress,
-  hasSameInode,
+  isSameFile,
+  mayBeSameDirectory,
   type SourceFile,
   type SourceLocation,
   type SourceReader,
 } from "../../base/import_source.ts";
 import { together } from "../../base/together.ts";
+import { addressOf, headOf, identityText } from "./filesystems.ts";
 import { wholeBlocks } from "./holes.ts";
 import { sparseMember } from "./tar_members.ts";
 
@@ -59,23 +61,6 @@ export const TO_READ = O_NOFOLLOW | O_NOATIME | O_NONBLOCK;
  * Further calls in these directories fail at once, because each call would block one more thread.
  */
 const hanging = new Set<string>();
-
-export const timeText = ({ sec, nsec }: Time): string => `${sec}.${`${nsec}`.padStart(9, "0")}`;
-
-export const identityOf = ({ exactIno, size, mtime, ctime }: Stat, ino = `${exactIno}`): string =>
-  `${ino} ${size} ${timeText(mtime)} ${timeText(ctime)}`;
-
-/**
- * Returns the size and the mtime, the parts of an identity that survive mounting the source again.
- */
-export const lastingPartOf = (identity: string): string =>
-  identity.split(" ").slice(1, 3).join(" ");
-
-export const addressOf = (directory: string, { exactIno, crtime }: Stat): DirectoryAddress => {
-  const ino = Number(BigInt.asIntN(64, exactIno)),
-    born = crtime.sec === 0 ? undefined : timeText(crtime);
-  return { directory, ino, exactIno: Number.isSafeInteger(ino) ? undefined : `${exactIno}`, born };
-};
 
 function callsWithDeadline(directory: string, { calls, deadlineMs }: Calling): SystemCalls {
   const silence = () =>
@@ -129,7 +114,7 @@ export class DirectoryReader implements SourceReader {
     await using stack = new AsyncDisposableStack();
     const opened = await this.#openAt(path, TO_READ).catch((e) => this.#failed(path, e));
     const file = stack.use(new DirectoryFile(new LiveFile(opened), location, this.#failed));
-    await file.requireUnchanged();
+    await file.requireListed();
     stack.move();
     return file;
   }
@@ -154,8 +139,8 @@ export class DirectoryReader implements SourceReader {
     const { directory } = this.address;
     let why = "it is not the directory that was imported";
     try {
-      const stat = await (await this.#directory(this.#root)).stat();
-      if (hasSameInode(this.address, addressOf(directory, stat))) return;
+      const now = await addressOf(directory, await this.#directory(this.#root));
+      if (mayBeSameDirectory(this.address, now)) return;
     } catch (e) {
       if (!(e instanceof FsError) || e instanceof SourceAwayError) throw e;
       why = strerror(e.errno);
@@ -206,15 +191,26 @@ class DirectoryFile implements SourceFile {
     Array<Stat>(asked.length).fill(await this.file.stat())
   );
 
+  /** Throws unless this is the file that the import has listed. */
+  async requireListed(): Promise<void> {
+    const { head } = this.location;
+    await this.requireUnchanged();
+    if (head !== undefined && head !== await headOf(this.file).catch(this.#fail)) {
+      throw this.#changed();
+    }
+  }
+
   async requireUnchanged(): Promise<void> {
     const stat = await this.#stat(null).catch(this.#fail);
     // Also accept an identity whose inode number is rounded to a JavaScript number, which is how
     // older versions of scoutfs stored it for a tar file.
     const identities = [
-      identityOf(stat),
-      identityOf(stat, `${Number(BigInt.asIntN(64, stat.exactIno))}`),
+      identityText(stat),
+      identityText(stat, `${Number(BigInt.asIntN(64, stat.exactIno))}`),
     ];
-    if (!identities.includes(this.location.identity)) throw this.#changed();
+    if (!identities.some((identity) => isSameFile(this.location, { identity }))) {
+      throw this.#changed();
+    }
   }
 
   async read(into: Uint8Array, offset: number): Promise<void> {

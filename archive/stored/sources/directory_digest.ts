@@ -9,41 +9,16 @@
 
 import { S_IFDIR, S_IFMT } from "../../../format/linux.ts";
 import { bytesOfText } from "../../../format/text.ts";
-import type { Descriptor } from "../../../fs/live/descriptor.ts";
+
 import type { Stat } from "../../../fs/live/stat.ts";
 import { RuntimeDigest } from "../../base/hasher.ts";
 
-/**
- * The filesystem types (from statfs(2)) that store a real ctime. FUSE, FAT and SMB may derive the
- * ctime from the mtime.
- */
-const KEEP_CTIME = new Set(Object.values({
-  bcachefs: 0xca451a4e,
-  btrfs: 0x9123683e,
-  ceph: 0x00c36400,
-  ext: 0xef53,
-  f2fs: 0xf2f52010,
-  gfs2: 0x01161970,
-  gpfs: 0x47504653,
-  lustre: 0x0bd00bd0,
-  nfs: 0x6969,
-  overlay: 0x794c7630,
-  tmpfs: 0x01021994,
-  xfs: 0x58465342,
-  zfs: 0x2fc12fc1,
-}));
 /**
  * Two changes within this time can get the same ctime. `TICK_MS` allows for one tick of the
  * kernel's clock. `COARSE_TICK_MS` applies to a filesystem that stores only whole seconds.
  */
 const TICK_MS = 20, COARSE_TICK_MS = 2000;
 const HELD_CHARS = 1 << 16;
-
-export async function keepsCtime(inode: Descriptor): Promise<boolean> {
-  const statfs = new Uint32Array(30);
-  await inode.call("fstatfs", inode.fd, new Uint8Array(statfs.buffer));
-  return KEEP_CTIME.has(statfs[0]);
-}
 
 export class DirectoryDigest {
   readonly #hash = new RuntimeDigest();

@@ -20,6 +20,7 @@ import {
 import { textOfBytes } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { Descriptor, nullFor } from "../../../fs/live/descriptor.ts";
+import { LiveFile } from "../../../fs/live/file.ts";
 import { entriesOf } from "../../../fs/live/names.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import { SpoolError } from "../../base/errors.ts";
@@ -32,17 +33,22 @@ import type {
   SourceListing,
   SourceLocation,
 } from "../../base/import_source.ts";
-import { DirectoryDigest, keepsCtime } from "./directory_digest.ts";
+import { DirectoryDigest } from "./directory_digest.ts";
 import { EntryStats } from "./entry_stats.ts";
-import { identityOf, lastingPartOf, timeText } from "./directory.ts";
+import { TO_READ } from "./directory.ts";
+import {
+  fileIdentityOf,
+  type Filesystem,
+  filesystemOf,
+  headOf,
+  identityText,
+  timeText,
+} from "./filesystems.ts";
 
 /**
  * The kernel's size limit for an extended attribute's value, and for the list of attribute names.
  */
 const XATTR_BYTES = 65536;
-
-const locationOf = (path: string, stat: Stat): SourceLocation | null =>
-  (stat.mode & S_IFMT) === S_IFREG ? { path, identity: identityOf(stat), size: stat.size } : null;
 
 /** A directory that is being listed. */
 interface OpenDirectory {
@@ -68,8 +74,8 @@ export class DirectoryListing implements SourceListing {
   readonly kind = "tree";
   readonly #buffer = new Uint8Array(XATTR_BYTES);
   readonly #stats = new EntryStats();
-  /** Whether each filesystem stores a real ctime, by device number. */
-  readonly #keepsCtime = new Map<number, boolean>();
+  /** The filesystems of the source, by device number. */
+  readonly #filesystems = new Map<number, Filesystem>();
 
   /**
    * The listing closes `root` when it is disposed of. `volumeDevice` is the device number of the
@@ -84,12 +90,31 @@ export class DirectoryListing implements SourceListing {
   }
 
   async find(path: string): Promise<SourceLocation | null> {
-    const stat = await this.root.stat(path).catch(nullFor(ENOENT));
-    return stat && locationOf(path, stat);
+    const opened = await this.root.openAt(path, O_PATH | O_NOFOLLOW, path).catch(nullFor(ENOENT));
+    if (opened === null) return null;
+    await using inode = new Descriptor(opened);
+    return await this.#locationOf(inode, await inode.stat(), path);
   }
 
+  /** Returns the size and the mtime, which survive mounting the source again. */
   traitsOf({ identity }: SourceLocation): string {
-    return lastingPartOf(identity);
+    return identity.split(" ").slice(1, 3).join(" ");
+  }
+
+  async #filesystemOf(inode: Descriptor, { device }: Stat): Promise<Filesystem> {
+    if (!this.#filesystems.has(device)) this.#filesystems.set(device, await filesystemOf(inode));
+    return this.#filesystems.get(device)!;
+  }
+
+  async #locationOf(inode: Descriptor, stat: Stat, path: string): Promise<SourceLocation | null> {
+    if ((stat.mode & S_IFMT) !== S_IFREG) return null;
+    const identity = await fileIdentityOf(stat, await this.#filesystemOf(inode, stat), async () => {
+      await using file = new LiveFile(
+        await inode.openAt(inode.procPath, TO_READ & ~O_NOFOLLOW, path),
+      );
+      return await headOf(file);
+    });
+    return { path, ...identity, size: stat.size };
   }
 
   /**
@@ -103,11 +128,19 @@ export class DirectoryListing implements SourceListing {
       name: string,
       path: string,
     ): Promise<ListingItem | null> => {
-      const flags = O_PATH | O_NOFOLLOW, above = levels.at(-1), began = Date.now();
-      await using inode = new Descriptor(await parent.openAt(name, flags, path));
-      const stat = await inode.stat();
+      const above = levels.at(-1), began = Date.now();
+      await using opened = new AsyncDisposableStack();
+      const open = async (flags: number) =>
+        opened.use(new Descriptor(await parent.openAt(name, O_PATH | O_NOFOLLOW | flags, path)));
+      let inode = await open(0), stat = await inode.stat();
       above?.digest?.add(name, stat);
-      if (above && kindOf(stat) === "directory" && selection.isLeftOut(path, true)) return null;
+      if (above && kindOf(stat) === "directory") {
+        if (selection.isLeftOut(path, true)) return null;
+        // Open the name again as a directory, since only that makes the kernel mount an idle
+        // automount. The first descriptor would list the automount as empty.
+        inode = await open(O_DIRECTORY);
+        stat = await inode.stat();
+      }
       if (stat.device === this.volumeDevice) return this.#problem(path, "it is the volume itself");
       const entry = await this.#describe(inode, stat, path);
       if ((stat.mode & S_IFMT) !== S_IFDIR) return entry;
@@ -118,6 +151,7 @@ export class DirectoryListing implements SourceListing {
       return {
         ...entry,
         isMountPoint: above && (stat.isMountRoot || stat.device !== above.device),
+        mayHideNames: (await this.#filesystemOf(inode, stat)).isAutomounter,
       };
     };
     try {
@@ -171,9 +205,8 @@ export class DirectoryListing implements SourceListing {
   }
 
   async #beginDigest(dir: Descriptor, stat: Stat, began: number): Promise<DirectoryDigest | null> {
-    const known = this.#keepsCtime, { device } = stat;
-    if (!known.has(device)) known.set(device, await keepsCtime(dir));
-    return known.get(device) ? new DirectoryDigest(stat, began) : null;
+    const { keepsCtime } = await this.#filesystemOf(dir, stat);
+    return keepsCtime ? new DirectoryDigest(stat, began) : null;
   }
 
   #problem(path: string, problem: string) {
@@ -201,12 +234,12 @@ export class DirectoryListing implements SourceListing {
     }
     // Identify a file with several names by its whole identity, not just by its inode number,
     // because an inode number can be reused for another file during the listing.
-    const shared = kindOf(stat) === "linked" ? `${stat.device} ${identityOf(stat)}` : undefined;
-    const location = locationOf(path, stat);
+    const shared = kindOf(stat) === "linked" ? `${stat.device} ${identityText(stat)}` : undefined;
+    const location = await this.#locationOf(inode, stat, path);
     // Include the inode number in the revision, because renaming a directory can bring another file
     // with the same ctime to this path. Omit the number on filesystems without a real ctime, since
     // their inode numbers may not be stable either.
-    const own = this.#keepsCtime.get(stat.device) ? `${stat.exactIno} ` : "";
+    const own = (await this.#filesystemOf(inode, stat)).keepsCtime ? `${stat.exactIno} ` : "";
     // Begin the revision with the inode number of the source's root, so that the import notices
     // when it is given a copy of the source. All ctimes differ in a copy, although the contents
     // have not changed.

@@ -8,17 +8,24 @@ import { dirname, relative } from "node:path";
 import { EINVAL } from "../../../format/errno.ts";
 import { O_DIRECTORY, O_PATH, S_IFDIR, S_IFMT, S_IFREG } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { openFile } from "../../../fs/live/file.ts";
+import { type LiveFile, openFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
-import type { BucketSourceAddress, OpenSource, SourceListing } from "../../base/import_source.ts";
+import {
+  type BucketSourceAddress,
+  type FileIdentity,
+  type OpenSource,
+  type SourceListing,
+  withoutIno,
+} from "../../base/import_source.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
 import type { BucketReader } from "./bucket.ts";
-import { addressOf, DirectoryReader, identityOf, TO_READ } from "./directory.ts";
+import { DirectoryReader, TO_READ } from "./directory.ts";
 import { DirectoryListing } from "./directory_listing.ts";
 import { compressionOf } from "./compression.ts";
+import { addressOf, fileIdentityOf, filesystemOf, headOf } from "./filesystems.ts";
 import type { PackedSource, StreamOptions } from "./packed.ts";
 import { StreamListing } from "./stream_listing.ts";
 import { isTar } from "./tar_headers.ts";
@@ -65,6 +72,13 @@ async function statOf(path: string): Promise<Stat> {
   return await file.stat();
 }
 
+/** Opens a directory. O_DIRECTORY makes the kernel mount an idle automount. */
+const openDirectory = (path: string): Promise<LiveFile> =>
+  openFile(path, { flags: O_PATH | O_DIRECTORY, blocking: true });
+
+const identityOf = async (file: LiveFile, stat: Stat): Promise<FileIdentity> =>
+  await fileIdentityOf(stat, await filesystemOf(file), () => headOf(file));
+
 /**
  * Lists `given`: either one directory, or tar and zip files in the order in which they would be
  * unpacked.
@@ -83,8 +97,11 @@ export async function listLocal(
     if (type !== S_IFDIR) throw refusal("it is neither a directory nor a tar file");
     if (given.length > 1) throw refusal("give one directory, or only tar files");
     const directory = realPath(path);
-    const root = await openFile(directory, { flags: O_PATH | O_DIRECTORY, blocking: true });
-    return new DirectoryListing(root, addressOf(directory, stat), volumeDevice);
+    await using stack = new AsyncDisposableStack();
+    const root = stack.use(await openDirectory(directory)),
+      address = await addressOf(directory, root);
+    stack.move();
+    return new DirectoryListing(root, address, volumeDevice);
   }
   return await listTarFiles(env, given.map((path) => realPath(path)), options);
 }
@@ -94,7 +111,8 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
   while (directory !== "/" && !paths.every((path) => path.startsWith(`${directory}/`))) {
     directory = dirname(directory);
   }
-  const others = paths.length - 1, address = addressOf(directory, await statOf(directory));
+  await using dir = await openDirectory(directory);
+  const others = paths.length - 1, address = await addressOf(directory, dir);
   const name = others === 0 ? paths[0] : `${paths[0]} and ${others} more`;
   const scope = others === 0 ? paths[0] : directory, key = paths.join("\0");
   const files = await Array.fromAsync(paths, lookAt);
@@ -108,7 +126,7 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
   for (const name of paths) {
     await using file = await openFile(name, { flags: TO_READ, blocking: true });
     const stat = await file.stat(), read = file.read.bind(file), path = relative(directory, name);
-    await listing.add({ name, path, identity: identityOf(stat), size: stat.size, read });
+    await listing.add({ name, path, ...await identityOf(file, stat), size: stat.size, read });
   }
   stack.move();
   return listing;
@@ -123,7 +141,9 @@ async function lookAt(name: string): Promise<GivenFile> {
   await using file = await openFile(name, { flags: TO_READ, blocking: true });
   const stat = await file.stat(), block = new Uint8Array(TAR_BLOCK);
   const format = await formatOf(name, block.subarray(0, await file.read(block, 0)));
-  return { name, identity: identityOf(stat), size: stat.size, format };
+  const { identity, isInoMadeUp, head = "" } = await identityOf(file, stat);
+  const lasting = isInoMadeUp ? `${withoutIno(identity)} ${head}` : identity;
+  return { name, identity: lasting, size: stat.size, format };
 }
 
 async function formatOf(path: string, head: Uint8Array): Promise<GivenFile["format"]> {
@@ -137,7 +157,8 @@ async function formatOf(path: string, head: Uint8Array): Promise<GivenFile["form
 async function changedAmong(files: readonly GivenFile[]): Promise<string[]> {
   const changed: string[] = [];
   for (const { name, identity } of files) {
-    if (await statOf(name).then(identityOf, rethrowIfFatal) !== identity) changed.push(name);
+    const now = await lookAt(name).catch(rethrowIfFatal);
+    if (now instanceof FsError || now.identity !== identity) changed.push(name);
   }
   return changed;
 }

@@ -25,11 +25,11 @@ import type {
 import { escaped, Tables, unescaped } from "../../base/tables.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
-import { timeText } from "./directory.ts";
+import { timeText } from "./filesystems.ts";
 import { lacksEnd, requireEnd } from "./tar_end.ts";
 import { isTar, readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
 
-/** An open tar file. Its `path` and `identity` are copied into the locations of its members. */
+/** An open tar file. Its path and identity are copied into the locations of its members. */
 export interface TarFile extends SourceLocation {
   /** The file's name in messages. */
   readonly name: string;
@@ -235,10 +235,13 @@ export class TarListing extends NamedListing implements SourceListing {
     }
   }
 
-  #member({ path, identity }: TarFile, header: TarHeader, start: number): number {
+  #member(file: TarFile, header: TarHeader, start: number): number {
+    const { path, identity, isInoMadeUp, head } = file;
     const entry = entryOf(header, this.idOf), type = entry.mode & S_IFMT, { size, at } = header;
     const place = header.ranges === null ? { at } : { member: start };
-    const location = type === S_IFREG ? { path, identity, size, ...place } : null;
+    const location = type === S_IFREG
+      ? { path, identity, isInoMadeUp, head, size, ...place }
+      : null;
     const revision = location ? [identity, `${at}`] : undefined;
     const sql = "INSERT INTO members(isDirectory, entry) VALUES(?, ?)";
     return this.#tables.run(

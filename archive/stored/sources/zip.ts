@@ -7,6 +7,7 @@
  * program at the start of a self-extracting zip file.
  */
 
+import { Buffer } from "node:buffer";
 import * as zip from "@zip.js/zip.js";
 import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -34,7 +35,8 @@ const OPTIONS = {
   useCompressionStream: false,
   // We validate each name ourselves, as we do for tar files, so a bad name fails only its member.
   filenameValidation: "tolerant",
-  checkLocalDirectory: true,
+  // Only collect the differences between a member's two headers. `readLocalHeader` judges them.
+  checkLocalDirectory: false,
   checkLocalFilename: true,
   extractAppendedData: true,
 } as const;
@@ -62,6 +64,10 @@ const REFUSALS = new Map([
  */
 const BEFORE_DATA = AbortSignal.abort();
 const NEVER_WRITTEN = new WritableStream();
+const CONTRADICTIONS = [
+  zip.WARNING_MISMATCHED_LOCAL_FILE_HEADER_COMPRESSION_METHOD,
+  zip.WARNING_MISMATCHED_LOCAL_FILE_HEADER_CRC32_OR_SIZES,
+];
 
 class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
   #window: { offset: number; bytes: Uint8Array } = { offset: 0, bytes: new Uint8Array(0) };
@@ -188,7 +194,28 @@ export class ZipFile implements PackedSource {
   }
 }
 
+/**
+ * Whether the member's own header and the central directory give the same name. They may differ in
+ * the separator, and in the encoding if only one of them is marked as UTF-8.
+ */
+function hasOneName({ rawFilename, bitFlag, localDirectory }: zip.FileEntry): boolean {
+  const [central, local] = [rawFilename, localDirectory!.rawFilename!]
+    .map((raw) => Buffer.from(raw).toString("latin1").replaceAll("\\", "/"));
+  const isRecoded = bitFlag!.languageEncodingFlag !== localDirectory!.bitFlag.languageEncodingFlag;
+  return central === local || isRecoded && /[\x80-\xff]/.test(central);
+}
+
+/**
+ * Reads the member's own header, and throws if it contradicts the central directory. Different
+ * flags are harmless, because the data is checked against the central directory's size and CRC.
+ */
 async function readLocalHeader(entry: zip.FileEntry): Promise<void> {
   await entry.getData(NEVER_WRITTEN, { passThrough: true, signal: BEFORE_DATA })
     .catch((e) => e === BEFORE_DATA.reason || Promise.reject(asDamage(e)));
+  const isDamage = ({ reason }: zip.ArchiveWarning) =>
+    reason === zip.WARNING_MISMATCHED_LOCAL_FILE_HEADER_FILENAME
+      ? !hasOneName(entry)
+      : CONTRADICTIONS.includes(reason);
+  const damage = entry.warnings?.find(isDamage);
+  if (damage !== undefined) throw asDamage(damage);
 }

@@ -51,8 +51,11 @@ export const hasCodePage = (entry: FileEntry): boolean =>
 export function nameOf(entry: FileEntry): string {
   const isDecoded = entry.extraFieldUnicodePath?.valid || hasCodePage(entry);
   const name = isDecoded ? entry.filename : textOfBytes(entry.rawFilename);
-  // PowerShell separates directories with backslashes, so convert them.
-  return isOfUnix(entry) || name.includes("/") ? name : name.replaceAll("\\", "/");
+  if (isOfUnix(entry) || name.includes("/")) return name;
+  // PowerShell separates directories with backslashes, so convert them. But in the code pages of
+  // Japan and China, a backslash after a non-ASCII byte is the second half of a character.
+  const isPaired = hasCodePage(entry) && !entry.extraFieldUnicodePath?.valid;
+  return name.replace(isPaired ? /[^ -~].|\\/gs : /\\/g, (found) => found === "\\" ? "/" : found);
 }
 
 function timeOf(date: Date): Time {

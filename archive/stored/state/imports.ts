@@ -15,12 +15,15 @@ import { type Archive, ensureRecordFile, PREFIX, PRIVATE_DIRECTORY } from "./hom
 import { changeOne, describeOne, ensure } from "./inodes.ts";
 import { IMPORT_TOTALS, MADE_TOTALS, NO_RULE_TOTALS, OVERWRITTEN_TOTALS } from "./origin.ts";
 
+/** `traits` comes from `SourceListing.traitsOf`, and `head` is the file's `FileIdentity.head`. */
+export type SampledFile = readonly [path: string, traits: string, head?: string];
+
 /**
  * A sample of a source's contents, by which a later run recognizes the source (import/identity.ts).
  * Paths are relative to the source's root.
  */
 export interface Holdings {
-  readonly sample: readonly (readonly [path: string, traits: string])[];
+  readonly sample: readonly SampledFile[];
   /** Some of the source's files that could not be imported. */
   readonly leftOut: readonly string[];
   /**
@@ -79,6 +82,8 @@ export interface ImportRecord extends Pick<SourceListing, "name" | "scope" | "ad
   readonly holds?: Holdings | undefined;
   /** The last run's counts of files. Absent during a run, and in the records of older versions. */
   readonly account?: ImportBalance | undefined;
+  /** Hashes of the targets' labels that the last run found in the source (import/labels.ts). */
+  readonly labels?: readonly string[] | undefined;
 }
 
 const FOLDER = "imports", RECORD = `${PREFIX}import`;

@@ -16,7 +16,7 @@ import { parseJson } from "../../base/json.ts";
 import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
 import { sha256Of } from "../../stored/pack/manifest.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
-import { BASELINE } from "../../stored/state/origin.ts";
+import { BASELINE, type OriginChecksums } from "../../stored/state/origin.ts";
 
 /** The most names that a baseline records. Under any further name, the file has no baseline. */
 const MOST_NAMES = 2000;
@@ -54,6 +54,11 @@ export interface ImportBaseline extends Aspects {
   readonly isAdopted?: true | undefined;
   /** True if `isAdopted` is set, and the source's file was found to have the same contents. */
   readonly isCompared?: true | undefined;
+  /**
+   * The result of `listedHashOf` for the checksums that the contents have matched, or must match
+   * when they are first read from the source. `FAILED` if a later list could not confirm them.
+   */
+  readonly listed?: string | undefined;
 }
 
 /** On which side an aspect has changed. */
@@ -67,6 +72,11 @@ type BaselineFields = Pick<InodeRecord, "mode" | "uid" | "gid" | "size" | "mtime
 
 export const hashOf = (text: string, digits = 12): string =>
   sha256Of(bytesOfText(text)).slice(0, digits);
+export const FAILED = "failed";
+
+export const listedHashOf = (checksums: OriginChecksums | undefined): string | undefined =>
+  checksums && hashOf(Object.values(checksums).sort().join());
+
 /**
  * The hash of an empty first part of `SourceEntry.revision`. In such a revision, every change of
  * the second part means new contents.

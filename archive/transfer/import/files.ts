@@ -13,9 +13,10 @@ import { S_IFMT } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
-import type { SourceListing } from "../../base/import_source.ts";
+import { isSameFile, type SourceListing } from "../../base/import_source.ts";
 import type { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
+import { DRY_RUN_INO } from "../inode_builder/new_inodes.ts";
 import { differenceOf } from "../inode_builder/taken_names.ts";
 import { Imports } from "../../stored/state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../../stored/state/inodes.ts";
@@ -32,6 +33,7 @@ import {
   baselineAt,
   type Changes,
   changesOf,
+  FAILED,
   hasAccessOf,
   hasSide,
   type ImportBaseline,
@@ -45,6 +47,7 @@ import {
 import { decide } from "./decision.ts";
 import type { Deletions } from "./deletions.ts";
 import { CONFLICT, type ImportContext, type WantedFile } from "./context.ts";
+import { LateChecks } from "./late_checks.ts";
 import { makeFiles } from "./new_files.ts";
 import { hasContentsOf } from "./rewrites.ts";
 import type { ImportSurvey } from "./survey.ts";
@@ -67,7 +70,7 @@ const haveSameChecksums = (a: Origin | null, b: Origin): boolean =>
   JSON.stringify(a?.checksums) === JSON.stringify(b.checksums);
 
 const haveSameContents = (a: Origin, b: Origin): boolean =>
-  a.identity === b.identity && a.at === b.at && a.member === b.member;
+  isSameFile(a, b) && a.at === b.at && a.member === b.member;
 
 /**
  * Describes how the inode's contents differ from the record's, or returns null. Regular files are
@@ -83,6 +86,8 @@ function contentsDiffer(info: InodeInfo, record: InodeRecord): string | null {
 }
 
 export class Files {
+  readonly #lateChecks: LateChecks;
+
   /**
    * `onChange` is called for each path that is created, since that changes its directory's times.
    */
@@ -94,6 +99,7 @@ export class Files {
     private readonly deletions: Deletions | null,
     private readonly onChange: (path: string) => void,
   ) {
+    this.#lateChecks = new LateChecks(context, source.address);
     tables.define(`CREATE TABLE firsts(inode TEXT PRIMARY KEY, first, ino INT) WITHOUT ROWID;
       CREATE INDEX by_ino ON firsts(ino)`);
   }
@@ -148,7 +154,8 @@ export class Files {
     const named = { ...file, origin: first.origin, inode: undefined };
     if (found !== null && !(found instanceof FsError) && found.ino === first.ino) {
       context.counts.present++;
-      return await this.#noteName(file, found);
+      await this.#noteName(file, found);
+      return await this.#checkName(file, first);
     }
     if (found !== null && await this.#handleExisting(named, found, true) === null) return;
     if (context.stagingDir !== null) {
@@ -157,13 +164,28 @@ export class Files {
     }
     this.onChange(file.path);
     context.countImported(file.path, 0);
-    if (file.origin?.checksums === undefined) return;
-    // The inode keeps the checksums that were listed for its first name. So compare this name's
-    // checksums with those.
-    const own = first.origin?.checksums ?? {}, listed = Object.entries(file.origin.checksums);
+    await this.#checkName(file, first);
+  }
+
+  /** Checks a further name of a file against the checksums that are listed for that name. */
+  async #checkName(file: WantedFile, first: FirstName): Promise<void> {
+    const { context } = this, own = first.origin?.checksums ?? {};
+    const listed = Object.entries(file.origin?.checksums ?? {});
+    if (listed.every(([name, digits]) => own[name] === digits)) return;
     if (listed.some(([name, digits]) => (own[name] ?? digits) !== digits)) {
-      context.problem(file.path, "another name of the same file is listed with another checksum");
-    } else if (listed.some(([name]) => own[name] === undefined)) context.counts.unchecked++;
+      return context.problem(
+        file.path,
+        "another name of the same file is listed with another checksum",
+      );
+    }
+    if (first.ino === DRY_RUN_INO) return void context.counts.unchecked++;
+    const info = await describeOne(context.archive.volume, first.ino);
+    const base = storedBaseline(info, context.nr);
+    const isWritten = !file.data && base?.version !== `${info.dataVersion}`;
+    const result = await this.#lateChecks.run(file, { info, isWritten, isConsumed: true });
+    if (base !== null && result === FAILED) {
+      await context.setBaseline(info, { ...base, listed: FAILED });
+    }
   }
 
   async #noteName({ path }: WantedFile, info: InodeInfo): Promise<void> {
@@ -234,7 +256,13 @@ export class Files {
     const isSame = needsComparing ? await this.#compare(file, found) : base.isCompared;
     if (isSame === false) return context.problem(file.path, OTHER_CONTENTS);
     await this.#account(file, found, base, needsComparing);
-    const baseline = { ...renewed(base, file.baseline), isCompared: isSame };
+    const listed = await this.#lateChecks.run(file, {
+      info: found,
+      listed: base.listed,
+      isWritten: base.version !== `${found.dataVersion}`,
+      isConsumed: needsComparing,
+    });
+    const baseline = { ...renewed(base, file.baseline), isCompared: isSame, listed };
     await context.update(file.path, found, hasSide(changes, "source") ? record : null, baseline);
     this.#keep(file, found, true);
   }
@@ -370,11 +398,12 @@ export class Files {
     // comparison.
     const isSame = own !== null && !isOfOtherImport || await this.#compare(file, found);
     if (isSame === false) return context.problem(path, OTHER_CONTENTS), null;
+    const listed = await this.#lateChecks.run(file, { info: found, isConsumed: true });
     if (fields !== null) context.note(path, `exists with ${fields}, and was left as it is`);
     else if (!isOfOtherImport) {
       const isOwn = own !== null || isSame && isAsImported(found, context.inSource(path));
       const adoption = isOwn ? {} : { isAdopted: true as const, isCompared: isSame };
-      await context.setBaseline(found, { ...file.baseline, version, ...adoption });
+      await context.setBaseline(found, { ...file.baseline, version, listed, ...adoption });
     }
     context.counts.present++;
     // Add hard links to the existing file only if its owner and permissions match the source's.
@@ -385,9 +414,6 @@ export class Files {
 
   #keep(file: WantedFile, found: InodeInfo, mayGetNames: boolean): void {
     const { origin } = file;
-    if (origin?.checksums && !haveSameChecksums(originOf(found), origin)) {
-      this.context.counts.unchecked++;
-    }
     const inode = file.inode ?? (found.links.length > 1 ? `/${file.path}` : undefined);
     if (mayGetNames) this.#remember({ inode }, { ino: found.ino, origin });
   }
@@ -417,7 +443,7 @@ export class Files {
    */
   #isOutdated(own: Origin | null, wanted: Origin | null): boolean {
     if (!own || own.import !== wanted?.import || own.path !== wanted.path) return false;
-    if (own.identity !== wanted.identity) return true;
+    if (!isSameFile(own, wanted)) return true;
     const areGiven = wanted.checksums !== undefined || this.context.dropsChecksums;
     return haveSameContents(own, wanted) && areGiven && !haveSameChecksums(own, wanted);
   }

@@ -9,12 +9,17 @@
  */
 
 import { rethrowIfFatal } from "../../base/errors.ts";
-import { hasSameInode, type SourceListing, type SourceLocation } from "../../base/import_source.ts";
+import {
+  mayBeSameDirectory,
+  type SourceListing,
+  type SourceLocation,
+} from "../../base/import_source.ts";
 import {
   type Holdings,
   importNumber,
   type ImportRecord,
   type Imports,
+  type SampledFile,
 } from "../../stored/state/imports.ts";
 import { hashOf } from "./baseline.ts";
 
@@ -31,7 +36,7 @@ const MOST_SAMPLED = 16,
  * Collects a sample of the source's files (`Holdings`), by which later runs recognize the source.
  */
 export class Sampler {
-  #sample: [path: string, traits: string][] = [];
+  #sample: SampledFile[] = [];
   readonly #problems = new Set<string>();
   #offered = 0;
   #stride = 1;
@@ -45,7 +50,9 @@ export class Sampler {
   /** Offers a file for the sample. The sample stays evenly spread over all offered files. */
   offer(path: string, location: SourceLocation): void {
     if (path.length > MOST_PATH_CHARS || this.#offered++ % this.#stride !== 0) return;
-    if (this.#sample.push([path, this.listing.traitsOf(location, path)]) < MOST_SAMPLED) return;
+    const traits = this.listing.traitsOf(location, path);
+    const head = this.listing.kind === "tree" ? location.head : undefined;
+    if (this.#sample.push(head ? [path, traits, head] : [path, traits]) < MOST_SAMPLED) return;
     this.#sample = this.#sample.filter((_, i) => i % 2 === 0);
     this.#stride *= 2;
   }
@@ -79,9 +86,10 @@ async function likenessOf({ sample, leftOut, files }: Holdings, listing: SourceL
   for (const path of leftOut) if (await find(listing, path) === null) return 0;
   const hasOnlyNames = listing.kind !== "tree" && files === undefined;
   let alike = 0;
-  for (const [path, traits] of sample) {
+  for (const [path, traits, head] of sample) {
     const location = await find(listing, path);
-    if (location !== null && (hasOnlyNames || listing.traitsOf(location, path) === traits)) alike++;
+    if (location === null || (head ?? location.head) !== (location.head ?? head)) continue;
+    if (hasOnlyNames || listing.traitsOf(location, path) === traits) alike++;
   }
   return alike / sample.length;
 }
@@ -94,7 +102,7 @@ async function isSameSource(
   if (listing.isPipe || !("directory" in address && "directory" in now)) return true;
   // Compare the birth time too, since the roots of all filesystems of one kind have the same inode
   // number.
-  const isSamePlace = hasSameInode(address, now) && (address.born ?? now.born) === now.born;
+  const isSamePlace = mayBeSameDirectory(address, now) && (address.born ?? now.born) === now.born;
   if (!holds?.sample.length) return isSamePlace;
   if (listing.identity === undefined) {
     return isSamePlace && address.born !== undefined || await likenessOf(holds, listing) > 0.5;

@@ -37,6 +37,7 @@ import { Directories, type GivenDirectory } from "./directories.ts";
 import { exclusionsOf, type IsExcluded } from "./exclusions.ts";
 import { Files } from "./files.ts";
 import { identify, Sampler } from "./identity.ts";
+import { SourceLabels } from "./labels.ts";
 import { ListChecks } from "./list_checks.ts";
 import { ListedPaths } from "./listed_paths.ts";
 import { ImportContext, type ImportCounts, type ImportEvent, type WantedFile } from "./context.ts";
@@ -86,6 +87,7 @@ function hasDenial([name, value]: readonly [string, string]): boolean {
 
 class Importer {
   readonly lists: ListChecks;
+  readonly labels: SourceLabels;
   readonly survey: ImportSurvey;
   readonly #listed: ListedPaths;
   readonly #directories: Directories;
@@ -114,6 +116,7 @@ class Importer {
       tables,
       (path, isDirectory) => isExcluded(context.inSource(path), isDirectory) || !isUsersPath(path),
     );
+    this.labels = new SourceLabels(context, tables, request.listing);
     this.survey = new ImportSurvey(context, tables, request);
     this.#deletions = request.deletes ? new Deletions(context, listed, this.survey) : null;
     this.#directories = new Directories(context, tables, request, listed);
@@ -127,8 +130,18 @@ class Importer {
     );
   }
 
+  /**
+   * Returns whether a path of a directory tree or bucket is excluded. The survey or the listing
+   * calls this for each path, even in an unchanged directory, so labels are noticed here.
+   */
+  readonly #visit: IsExcluded = (path, isDirectory) => {
+    const isExcluded = this.#isExcluded(path, isDirectory);
+    this.labels.notice(path, isExcluded);
+    return isExcluded;
+  };
+
   #isLeftOut(path: string, isDirectory?: boolean): boolean {
-    if (this.#isExcluded(path, isDirectory)) return true;
+    if (this.#visit(path, isDirectory)) return true;
     if (!this.survey.isSkipped(path)) return false;
     this.#listed.note(join(this.request.to, path), false);
     return true;
@@ -140,7 +153,7 @@ class Importer {
     // Skip no directory if there are lists of checksums. A listed file in a skipped directory would
     // be reported as missing.
     const maySkip = isRepeat && this.lists.isEmpty && !context.dropsChecksums;
-    await this.survey.run(maySkip, this.#isExcluded);
+    await this.survey.run(maySkip, this.#visit);
     const selection: Selection = {
       isLeftOut: (path, isDirectory) => this.#isLeftOut(path, isDirectory),
       namesIn: (dir) => this.survey.dueIn(dir),
@@ -235,6 +248,13 @@ class Importer {
         if (one.replacesMember) {
           context.account.notChecked.add("replaced");
           context.note(path, "an earlier member has this name too, and only the later one is kept");
+        }
+        if (one.mayHideNames) {
+          context.account.notChecked.add("automount");
+          context.note(
+            path,
+            "it belongs to an automounter: names that `ls` does not show are left out",
+          );
         }
         this.#listed.note(path, isDirectory(one));
         if (isDirectory(one)) directories.set(path, { record, baseline });
@@ -349,7 +369,7 @@ export async function importTree(
   await importer.run(earlier !== null, async () => {
     if (!dryRun && !record.holds) await imports.put({ ...record, holds: await sampler.holdings() });
   });
-  const counted = await importer.account();
+  const labels = await importer.labels.hashes(), counted = await importer.account();
   if (dryRun) return context.counts;
   // Commit the files before reading the time for `ended`, so that any later restore point has them.
   await archive.volume.sync();
@@ -371,7 +391,7 @@ export async function importTree(
     ...counted,
     ...isStored && left === made ? { made: 0, stored: made } : { made },
   };
-  await imports.put({ ...record, ended, checked, problems, holds, account });
+  await imports.put({ ...record, ended, checked, problems, holds, account, labels });
   return context.counts;
 }
 

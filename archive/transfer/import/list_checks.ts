@@ -12,10 +12,11 @@ import { escaped, type Tables, unescaped } from "../../base/tables.ts";
 import { isFile } from "../../stored/state/inodes.ts";
 import type { OriginChecksums } from "../../stored/state/origin.ts";
 import { join, parentOf } from "../history/paths.ts";
-import { checkListed, ListedChecksums } from "../read/origins.ts";
+import { ListedChecksums } from "../read/origins.ts";
 import { ChecksumTable } from "./checksums.ts";
 import type { IsExcluded } from "./exclusions.ts";
 import type { ImportContext } from "./context.ts";
+import { checkInVolume } from "./late_checks.ts";
 
 export class ListChecks {
   hasUncheckedBag = false;
@@ -116,21 +117,11 @@ export class ListChecks {
     }
   }
 
-  /**
-   * Reads the file from the volume and verifies its checksums. The read stages it if it is offline.
-   */
   async #checkInVolume(path: string, checksums: OriginChecksums): Promise<void> {
-    const { context } = this, { volume, signal } = context.archive;
+    const { context } = this;
     const info = await context.findPath(join(this.request.to, path));
     if (info === null || !isFile(info)) return void context.counts.unchecked++;
-    await using file = await volume.open(info.ino);
-    const whole = {
-      read: async (into: Uint8Array, offset: number) => void await file.read(into, offset),
-      async *dataRanges() {
-        yield { offset: 0, length: info.size };
-      },
-    };
-    await checkListed(whole, { path, size: info.size, checksums }, () => signal.throwIfAborted());
+    await checkInVolume(context.archive, info.ino, { path, size: info.size, checksums });
   }
 
   #complain(path: string, message: string): void {

@@ -28,7 +28,7 @@ import {
 } from "../../stored/state/origin.ts";
 import { withPinOf } from "../../stored/state/pins.ts";
 import { TO_COPY } from "../../stored/state/queues.ts";
-import { baselineAttribute } from "./baseline.ts";
+import { baselineAttribute, listedHashOf } from "./baseline.ts";
 import { CONFLICT, type ImportContext, type WantedFile } from "./context.ts";
 
 const WRITE_BYTES = 1 << 20;
@@ -56,12 +56,13 @@ function inodeOf({ link, record, origin, baseline, data, predecessor }: WantedFi
   }
   if (data !== undefined) return inode;
   const offline = { size: origin.size, dataVersion: IMPORTED_VERSION };
-  const own = baselineAttribute({ ...baseline, version: `${IMPORTED_VERSION}` });
+  const listed = listedHashOf(origin.checksums);
+  const own = baselineAttribute({ ...baseline, version: `${IMPORTED_VERSION}`, listed });
   return { ...inode, offline, xattrs: [...inode.xattrs, own, ...originAttributes(origin)] };
 }
 
 const attributesOfData = ({ baseline, origin }: FileWithData, version: bigint): NewXattr[] => [
-  baselineAttribute({ ...baseline, version: `${version}` }),
+  baselineAttribute({ ...baseline, version: `${version}`, listed: listedHashOf(origin.checksums) }),
   [importTag(origin.import), `${origin.size}`],
   [madeTag(origin.import), `${origin.size}`],
 ];

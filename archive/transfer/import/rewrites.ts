@@ -16,12 +16,13 @@ const READ_BYTES = 4 << 20;
 
 /**
  * Returns true only if the source's file provably has the inode's contents. Throws if it cannot be
- * read.
+ * read. `onData` receives the data in order.
  */
 export async function hasContentsOf(
   { signal }: Archive,
   info: InodeInfo,
   open: () => SourceFile | Promise<SourceFile>,
+  onData?: (data: Uint8Array, offset: number) => void,
 ): Promise<boolean> {
   const stamp = trustedStamp(info);
   if (stamp === null) return false;
@@ -40,6 +41,7 @@ export async function hasContentsOf(
         const chunk = buffer.subarray(0, endOf(range) - at);
         await file.read(chunk, offset + at);
         digest.update(chunk);
+        onData?.(chunk, offset + at);
       }
     }
     if (digest.finish() !== sha256) return false;

@@ -12,6 +12,11 @@ import { isWithin } from "../history/paths.ts";
 import { restorable } from "../../stored/points/restorable.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { type ImportBalance, type ImportRecord, Imports } from "../../stored/state/imports.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { rethrowIfFatal } from "../../base/errors.ts";
+import { tapesOf } from "../../base/media.ts";
+import type { Target } from "../../base/target.ts";
+import { labelHashOf } from "./labels.ts";
 
 export interface ImportStatus {
   readonly source: string;
@@ -58,8 +63,16 @@ export interface ArchiveSafety {
    */
   readonly hasLostPack: boolean;
   readonly newestPoint: number | null;
-  /** The `locations` of all targets. May be empty if `hasAllCopies` is false. */
-  readonly targetLocations: readonly string[];
+  /** Null if the targets could not be asked. */
+  readonly targets: readonly TargetTraits[] | null;
+}
+
+/** The marks by which a target is recognized inside a source. */
+export interface TargetTraits {
+  /** The result of `Target.locations`. */
+  readonly locations: readonly string[];
+  /** The result of `labelHashOf`, or null if it was not needed. */
+  readonly label: string | null;
 }
 
 /** The volume's current records and totals for one import. */
@@ -89,6 +102,27 @@ function accountOf({ account, holds, address, scope }: ImportRecord): ImportBala
 
 const contains = (dir: string, path: string): boolean => dir === "/" || isWithin(path, dir);
 const overlap = (a: string, b: string): boolean => contains(a, b) || contains(b, a);
+
+const holds = ({ name, labels = [] }: ImportRecord, { locations, label }: TargetTraits): boolean =>
+  locations.some((one) => contains(name, one)) || label !== null && labels.includes(label);
+
+/**
+ * Gathers the targets' traits. Returns null if a target cannot give its label. Labels are read only
+ * if some source holds one, and never from tapes, which cannot lie in a source.
+ */
+export async function targetTraits(
+  { targets }: Archive,
+  imports: readonly ImportEvidence[],
+): Promise<TargetTraits[] | null> {
+  const needsLabels = imports.some(({ record }) => record.labels?.length);
+  const traitsOf = async (target: Target) => {
+    const isTape = tapesOf(target) !== null || target instanceof ElsewhereTarget;
+    const label = needsLabels && !isTape ? await labelHashOf(target) : null;
+    return { locations: await target.locations?.() ?? [], label };
+  };
+  if (imports.length === 0) return [];
+  return await Promise.all(targets.values().map(traitsOf)).catch((e) => rethrowIfFatal(e) && null);
+}
 
 /** The proof that the targets alone can restore what a source had. */
 export class SourceCanGo {
@@ -126,8 +160,8 @@ export class SourceCanGo {
     const { ended, checked, problems } = record, account = accountOf(record);
     if (ended === null) return "unfinished";
     if (uncopied.files > 0) return "uncopied";
-    if (!safety.hasAllCopies) return "too_few_copies";
-    if (safety.targetLocations.some((one) => contains(record.name, one))) return "holds_target";
+    if (!safety.hasAllCopies || safety.targets === null) return "too_few_copies";
+    if (safety.targets.some((target) => holds(record, target))) return "holds_target";
     if ((safety.newestPoint ?? 0) <= ended) return "restore_point";
     if ((restorableAt ?? 0) <= ended) return "tape_save";
     if (problems > 0) return "problems";

@@ -125,7 +125,8 @@ export class ImportSurvey {
     const stored = info.xattrs.get(FINGERPRINT);
     const wanted = digest === null ? null : this.#fingerprintOf(path, digest, info);
     const isSame = wanted !== null && (stored === wanted || stored === wanted + MORE);
-    if (!isSame && stored !== undefined && context.stagingDir !== null) {
+    // Also remove the fingerprint if this run examines all files, since it may find a problem.
+    if (!(isSame && this.#maySkip) && stored !== undefined && context.stagingDir !== null) {
       await changeAll(context.archive.volume, [{ ino: info.ino, remove: [FINGERPRINT] }]);
     }
     if (!isSame || !this.#maySkip || (deletes && stored !== wanted)) return this.#setDue(path);

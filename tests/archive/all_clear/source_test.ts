@@ -1,8 +1,10 @@
 /** "The source can go", of real sources on a model site. */
 
 import assert from "node:assert/strict";
+import { setTimeout as delay } from "node:timers/promises";
 import type { SourceListing } from "../../../archive/base/import_source.ts";
 import { parseConfig } from "../../../archive/base/policy/config.ts";
+import { sourceOf } from "../../../archive/base/target.ts";
 import { asSeenFromHere } from "../../../archive/host/env.ts";
 import { archiveStatus } from "../../../archive/service/status/status.ts";
 import { listLocal } from "../../../archive/stored/sources/open.ts";
@@ -12,7 +14,7 @@ import { pinning, pinsOn } from "../../../archive/stored/state/pins.ts";
 import { FOREVER } from "../../../archive/stored/state/queues.ts";
 import { openTarget } from "../../../archive/stored/targets/open.ts";
 import { importEvidence, importStatuses } from "../../../archive/transfer/import/status.ts";
-import { FaultyS3 } from "../../helpers/faulty_s3.ts";
+import { FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
 import { KILLED, rule } from "../model/site.ts";
 import { bucketAt, serve } from "../transfer/import/bucket.ts";
 import { ImportRig } from "../transfer/import/rig.ts";
@@ -22,6 +24,8 @@ import { allClear } from "./table.ts";
 const PACK = `pack() (cd src; touch -d @1000000000 * .; rm -f ../x.*; tar cf ../x.tar *
   pigz -0 <../x.tar >../x.tgz; zip -q0 ../x.zip *)`;
 const FILES = ["x.tar", "x.tgz", "x.zip"], ROT = "sed -i s/'of a'/'of A'/";
+
+const LABEL = "labels/0000000001";
 
 type Case = (rig: ImportRig) => Promise<void>;
 
@@ -135,6 +139,48 @@ allClear<Case>("the source can go", test, {
       assert.equal(await needWith(bucket("old/archive")), "holds_target");
       assert.equal(await needWith(bucket("older")), null);
     },
+    ...each(
+      ["", "/old", "0*"],
+      "it holds a target under another name, excluding",
+      async (rig, pattern) => {
+        const label = rig.places.b.objects.get(LABEL)!,
+          options = { excludes: pattern ? [pattern] : [] };
+        rig.sh(`mkdir -p src/old/labels src/data/labels; echo a cat >src/data/${LABEL}`);
+        const needsWith = async (bytes: Uint8Array) => {
+          Deno.writeFileSync(`${rig.place.dir}/src/old/${LABEL}`, bytes);
+          // The third run skips the directories, which have not changed for a while.
+          for (const _ of [1, 2]) await rig.import("src", options).then(() => delay(30));
+          await rig.once();
+          return await rig.needsAfterRepeat("src", options);
+        };
+        assert.equal(await needsWith(label), "holds_target");
+        assert.equal(await needsWith(Uint8Array.of(...label, 10)), "can go");
+      },
+    ),
+    async "a bucket holds an encrypted target under another name"(rig) {
+      await using s3 = new FaultyS3();
+      rig.sh("age-keygen -o key 2>/dev/null");
+      const text = `mount = "/mnt/vol"\n[target.a]\ndirectory = "@/vault"\nencrypt = "@/key"`;
+      const bytes = new TextEncoder().encode(text.replaceAll("@", rig.place.dir));
+      const settings = parseConfig("archive.toml", bytes, () => null).targets.get("a")!;
+      const archive = await rig.archive();
+      using vault = openTarget("a", settings, { ...archive, runtimeDir: rig.place.dir });
+      await vault.prepare();
+      await vault.store(LABEL, sourceOf(rig.places.a.objects.get(LABEL)!));
+      const stored = Deno.readFileSync(`${rig.place.dir}/vault/${LABEL}`);
+      serve(s3, new Map([["f", stored], [`x/y/${LABEL}`, stored]]));
+      for (const _ of [1, 2]) await rig.import(await bucketAt(rig, s3), { excludes: ["x"] });
+      await endsWith(rig, "can go");
+      Object.assign(archive.targets.get("a")!, { raw: vault.raw });
+      assert.equal((await archiveStatus(archive)).imports[0].neededFor, "holds_target");
+      const { fault } = s3;
+      s3.fault = (call, rest) =>
+        call.key.endsWith(LABEL) ? refusal(403, "AccessDenied") : fault(call, rest);
+      assert.match(
+        `${await rig.import(await bucketAt(rig, s3), { excludes: ["x"] })}`,
+        /cannot tell whether .* is the label/,
+      );
+    },
     ...each(FILES, "a file and a folder have one name", async (rig, source) => {
       rig.sh(`mkdir a; echo below >a/b; tar rf x.tar a/b; gzip <x.tar >x.tgz; zip -q x.zip a/b`);
       for (const _ of [1, 2]) assert.match(`${await rig.import(source)}`, /^in\/a: /);
@@ -215,6 +261,29 @@ allClear<Case>("the source can go", test, {
       assert.deepEqual([await rig.import(source), (await file()).size], [[], 4]);
       assert.deepEqual(pinsOn(await file()).map(({ until }) => until), [FOREVER]);
     }),
+    ...each(
+      ["src", ...FILES],
+      "a list comes late, and a file has rotted before",
+      async (rig, source) => {
+        repack(rig, `(cd src; md5sum * >../list); ${ROT} src/a`);
+        await rig.import(source);
+        await rig.once();
+        const problems = await rig.import(source, { lists: ["list"] });
+        assert.match(problems.join("\n"), /^in\/a: its source has the md5 checksum .*$/);
+        for (const _ of [1, 2]) {
+          assert.match(
+            (await rig.import(source)).join("\n"),
+            /^in\/a: an earlier import could not confirm .*$/,
+          );
+          await endsWith(rig, "problems");
+        }
+        repack(rig, "echo text of a >src/a");
+        rig.disk.remove(rig.disk.at("in/a"));
+        assert.deepEqual(await rig.import(source, { lists: ["list"] }), []);
+        await rig.once();
+        assert.equal(await rig.needsAfterRepeat(source), "can go");
+      },
+    ),
     async "a directory gets a file behind the import"(rig) {
       await rig.import();
       rig.sh("echo new >src/d");
@@ -300,7 +369,7 @@ allClear<Case>("the source can go", test, {
         hasAllCopies: true,
         hasLostPack: false,
         newestPoint: rig.now,
-        targetLocations: [],
+        targets: [],
       };
       const [{ neededFor }] = importStatuses(unsaved, safety);
       assert.equal(neededFor, "tape_save");

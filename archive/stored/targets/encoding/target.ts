@@ -84,6 +84,7 @@ export class EncodedTarget implements RemovableTarget {
   readonly name: string;
   readonly isCold: boolean;
   readonly readCost: ReadCost;
+  readonly raw: RemovableTarget;
   readonly media?: Media;
   readonly locks: ObjectLocks | undefined;
   readonly beginBatch?: () => StoreBatch;
@@ -98,6 +99,7 @@ export class EncodedTarget implements RemovableTarget {
     private readonly settings: EncodingSettings,
     private readonly options: Options,
   ) {
+    this.raw = inner;
     this.name = inner.name;
     this.isCold = inner.isCold;
     this.readCost = inner.readCost;

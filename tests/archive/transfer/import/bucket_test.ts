@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { BucketListing } from "../../../../archive/stored/sources/bucket.ts";
 import { readingAhead } from "../../../../archive/stored/sources/read_ahead.ts";
+import { isDirectory } from "../../../../archive/stored/state/inodes.ts";
 import { FaultyS3, refusal } from "../../../helpers/faulty_s3.ts";
 import { bucketAt, serve } from "./bucket.ts";
 import { ImportRig } from "./rig.ts";
@@ -106,4 +107,27 @@ Deno.test("a reader who goes on has requests ahead, and no byte is fetched twice
   for (const [offset, length] of [[0, 10], [10, 10], [20, 7], [27, 10], [37, 10]]) {
     await readAt(offset, length);
   }
+});
+
+Deno.test("an empty object without a slash is a folder if it has keys below it, or that type", async () => {
+  using rig = await ImportRig.begin();
+  await using s3 = new FaultyS3();
+  const keys = "a a-b a-b/1 a.txt a/b a/b/1 both both/ both/1 empty empty0 full full/1 typed z"
+    .split(" ");
+  const sizeOf = (key: string) => /1$|txt|^full$/.test(key) ? 5 : 0;
+  serve(s3, new Map(keys.map((key) => [key, rig.bytes(sizeOf(key)).slice()])));
+  const { fault } = s3, headers = { "content-type": "application/x-directory; charset=UTF-8" };
+  s3.fault = (call, rest) =>
+    call.key === "typed" ? new Response("", { headers }) : fault(call, rest);
+  for (const _ of [1, 2]) {
+    assert.match((await rig.import(await bucketAt(rig, s3))).join("\n"), /^in\/full: .*$/);
+  }
+  const options = { to: "new", excludes: ["full"] };
+  for (const _ of [1, 2]) assert.deepEqual(await rig.import(await bucketAt(rig, s3), options), []);
+  const tree = [...rig.disk.tree()].filter(([path]) => path.startsWith("new/"))
+    .map(([path, inode]) => path.slice(4) + (isDirectory(inode) ? "/" : ""));
+  assert.equal(
+    tree.sort().join(" "),
+    "a-b/ a-b/1 a.txt a/ a/b/ a/b/1 both/ both/1 empty empty0 typed/ z",
+  );
 });

@@ -1,6 +1,7 @@
 /** Lists of paths and of checksums, as other systems and programs write them. */
 
 import assert from "node:assert/strict";
+import type { SourceLocation } from "../../../../archive/base/import_source.ts";
 import { withListed } from "../../../../cli/archive/path_list.ts";
 import { Place } from "../export/place.ts";
 import { ImportRig } from "./rig.ts";
@@ -146,4 +147,58 @@ Deno.test("a list speaks of the last member of a name", async () => {
     assert.deepEqual(await rig.import("1.tgz 2.tgz", { lists: ["list"] }), []);
   }
   assert.equal(rig.text("in/f"), "newer\n");
+});
+
+Deno.test("a late list checks each file once, in whatever state the volume has it", async () => {
+  using rig = await ImportRig.begin();
+  const states = ["linked", "offline", "online", "own", "written"];
+  rig.sh(`mkdir src; cd src; for f in {${states}}-{good,bad}; do echo $f >$f; done
+    for f in linked-*; do ln $f a-$f; ln $f z-$f; done
+    sha1sum [low]* >../list; for f in [low]*-bad; do echo rot >>$f; done`);
+  await rig.import("src", { excludes: ["own-*"] });
+  rig.sh("tar czf own.tgz -C src --format=pax own-good own-bad");
+  await rig.import("own.tgz");
+  await rig.once();
+  const inos = (state: string) => ["good", "bad"].map((end) => rig.ino(`in/${state}-${end}`));
+  await rig.stage({}, [...inos("online"), ...inos("written")]);
+  for (const ino of inos("written")) rig.disk.truncate(ino, 1);
+  const failed = async (options = {}) =>
+    (await rig.import("src", options)).map((line) => line.split(":")[0]);
+  assert.deepEqual(await failed({ lists: ["list"] }), states.map((state) => `in/${state}-bad`));
+
+  const { openSource } = rig, opened = new Set<string>();
+  rig.openSource = (address) => {
+    const reader = openSource(address), open = reader.open.bind(reader);
+    return Object.assign(reader, {
+      open: (location: SourceLocation) => (opened.add(location.path), open(location)),
+    });
+  };
+  await failed({ lists: ["list"] });
+  assert.deepEqual([...opened].filter((path) => !path.includes("linked")).sort(), [
+    "offline-bad",
+    "written-bad",
+  ]);
+  assert.equal((await failed()).length, states.length);
+  assert.deepEqual([await failed({ dropsChecksums: true }), await failed()], [[], []]);
+});
+
+Deno.test("a late list is not confirmed by a source that differs from the copy", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir src; cd src; echo good >f; md5sum f >../list");
+  const { openSource } = rig;
+  rig.openSource = (address) => {
+    const reader = openSource(address), open = reader.open.bind(reader);
+    const misread = async (location: SourceLocation) =>
+      Object.assign(await open(location), {
+        read: (into: Uint8Array) => Promise.resolve(void into.fill(7)),
+      });
+    return Object.assign(reader, { open: misread });
+  };
+  await rig.import();
+  await rig.once();
+  rig.openSource = openSource;
+  const problems = async () => `${await rig.import("src", { lists: ["list"] })}`;
+  assert.match(await problems(), /^in\/f: it is offline, and cannot be checked/);
+  await rig.stage();
+  assert.match(await problems(), /^in\/f: .* md5 checksum/);
 });

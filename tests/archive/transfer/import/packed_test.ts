@@ -192,3 +192,36 @@ Deno.test("of many compressed files one is open at a time", async () => {
   rig.step = () => assert.ok(openDescriptors().length < before + 20);
   assert.deepEqual([await rig.import(names), rig.counts.imported], [[], 21]);
 });
+
+Deno.test("a name in a code page of two bytes stays one name", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(zipOf(String.raw`for name in "@@.xls", "d\\@@", "@@\\f": add(name, create_system=0)
+patch(b"@@", "表".encode("cp932"))`));
+  assert.deepEqual(await rig.import("x.zip"), []);
+  assert.deepEqual(Object.keys(belowRoot(rig.listing())).sort(), [
+    "d",
+    "d/ò\\",
+    "ò\\",
+    "ò\\.xls",
+    "ò\\/f",
+  ]);
+});
+
+Deno.test("a zip member's two headers may differ in flags and separators, and in nothing else", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(
+    zipOf(
+      String
+        .raw`for name in "flag", "dir\\slash", "é", "name", "crc", "method": add(name, create_system=0)
+z.close(); file = open("x.zip", "r+b")
+changes = (7, b"\x08"), (33, b"/"), (7, b"\0"), (30, b"N"), (14, b"CRC!"), (8, b"\x08")
+for info, (at, new) in zip(z.filelist, changes): file.seek(info.header_offset + at); file.write(new)
+file.seek(z.filelist[2].header_offset + 30); file.write(b"\x82\xa0"); file.close()`,
+    ),
+  );
+  const damaged = (await rig.import("x.zip")).map((line) =>
+    /^x.zip: (\w+): it is damaged/.exec(line)?.[1]
+  );
+  assert.deepEqual(damaged, ["crc", "method", "name"]);
+  assert.deepEqual(Object.keys(belowRoot(rig.listing())).sort(), ["dir", "dir/slash", "flag", "é"]);
+});
