@@ -23,7 +23,7 @@ import {
 import { SM_SIZE } from "../../format/constants.ts";
 import { describeReadable } from "../stored/state/inodes.ts";
 import type { Agent } from "../agent.ts";
-import { copyCursor } from "../transfer/copy/cursor.ts";
+import { copyCursor } from "../stored/state/copy_cursor.ts";
 import { requeueReassigned } from "../transfer/copy/reassigned.ts";
 import type { Member } from "../transfer/nodes/member.ts";
 import type { Pressure } from "../transfer/space/pressure.ts";

@@ -3,7 +3,7 @@
 import { type JobResult, NOTHING_DONE } from "../base/job_result.ts";
 import { SHARE } from "../base/pauses.ts";
 import type { Agent } from "../agent.ts";
-import { runningAgents } from "../transfer/nodes/roster.ts";
+import { runningAgents } from "../stored/state/roster.ts";
 import { archiveStatus } from "../service/status/status.ts";
 import { type ArchiveVerdict, verdictOf } from "../service/status/verdict.ts";
 import type { Job } from "./job.ts";

@@ -1,6 +1,6 @@
 /** Formats the lines of `scoutfs archive status` that describe the agents. */
 
-import type { AgentStatus } from "../../archive/transfer/nodes/roster.ts";
+import type { AgentStatus } from "../../archive/stored/state/roster.ts";
 import { durationText } from "./progress.ts";
 
 function agentText({ host, pid, lastSeen }: AgentStatus): string {

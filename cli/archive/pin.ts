@@ -1,7 +1,7 @@
 /** `scoutfs archive pin` and `unpin`. */
 
 import { listPins, pin, type ShownPin, unpin } from "../../archive/service/requests/pins.ts";
-import { runningAgents } from "../../archive/transfer/nodes/roster.ts";
+import { runningAgents } from "../../archive/stored/state/roster.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";
 import { envOf, type HostEnv } from "../../archive/host/env.ts";

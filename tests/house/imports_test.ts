@@ -73,11 +73,7 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/transfer/import/": [...transfer("read", "history", "inode_builder"), POINTS],
   "archive/upkeep/live_set.ts": [...RECORDS, POINTS],
   "archive/upkeep/verify/": UPKEEP,
-  "archive/upkeep/reclaim/": [
-    ...UPKEEP,
-    "archive/upkeep/verify/",
-    "archive/transfer/nodes/roster.ts",
-  ],
+  "archive/upkeep/reclaim/": [...UPKEEP, "archive/upkeep/verify/"],
   "archive/service/query/": [...transfer(...STAGING, "history"), POINTS, TREE],
   "archive/service/requests/": [...transfer(...STAGING, "nodes"), TREE, "archive/service/query/"],
   "archive/service/status/": [...WORK, ...archive("service/query/", "service/requests/")],

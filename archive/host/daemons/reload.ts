@@ -10,7 +10,7 @@ import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import type { Configured } from "../../base/env.ts";
 import { TargetError } from "../../base/errors.ts";
 import type { Target } from "../../base/target.ts";
-import { runningAgents } from "../../transfer/nodes/roster.ts";
+import { runningAgents } from "../../stored/state/roster.ts";
 import type { Config } from "../../base/policy/config.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";

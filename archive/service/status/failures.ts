@@ -9,7 +9,7 @@ import type { FileAction } from "../../base/monitor.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { survey, type SurveyedFile } from "../../stored/copies/survey.ts";
 import { type LoggedFailure, readFailureLogs } from "../../transfer/nodes/failure_log.ts";
-import { runningAgents } from "../../transfer/nodes/roster.ts";
+import { runningAgents } from "../../stored/state/roster.ts";
 import type { Archive } from "../../stored/state/home.ts";
 
 /**

@@ -10,7 +10,7 @@
 import type { Position } from "../../../fs/live/volume.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { MAX_COUNTED, survey, type SurveyedFile } from "../../stored/copies/survey.ts";
-import { copyCursor } from "../../transfer/copy/cursor.ts";
+import { copyCursor } from "../../stored/state/copy_cursor.ts";
 import { visitReassigned } from "../../transfer/copy/reassigned.ts";
 import type { TreeEntry } from "../../stored/tree/entry.ts";
 import { HOLDERS, type SpaceHolder } from "../../stored/tree/holders.ts";

@@ -14,7 +14,7 @@ import {
 } from "../../transfer/import/status.ts";
 import { newestPointTime } from "../../stored/points/point.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
-import { type AgentStatus, hasMuteAgent, runningAgents } from "../../transfer/nodes/roster.ts";
+import { type AgentStatus, hasMuteAgent, runningAgents } from "../../stored/state/roster.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import type { Health } from "../../stored/copies/health.ts";
 import { arePinsApplied } from "../../transfer/stage/pinned.ts";
@@ -35,7 +35,7 @@ import { stampForStaging } from "../../stored/state/stamp.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { changedSince, lastLook } from "../../transfer/copy/ages.ts";
-import { copyCursor } from "../../transfer/copy/cursor.ts";
+import { copyCursor } from "../../stored/state/copy_cursor.ts";
 import { replacementsUpTo } from "../../transfer/copy/names.ts";
 import { visitReassigned } from "../../transfer/copy/reassigned.ts";
 import { type CopyFailure, failureOf } from "../../stored/copies/retries.ts";

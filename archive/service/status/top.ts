@@ -11,7 +11,7 @@ import { restAfter, SHARE } from "../../base/pauses.ts";
 import { survey } from "../../stored/copies/survey.ts";
 import type { WaitState } from "../../transfer/stage/waits.ts";
 import { type Activity, askForActivity, readActivities } from "../../transfer/nodes/activity.ts";
-import { type AgentStatus, runningAgents } from "../../transfer/nodes/roster.ts";
+import { type AgentStatus, runningAgents } from "../../stored/state/roster.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { waitingInRequests } from "../requests/records.ts";
 import { FOREVER, TO_STAGE } from "../../stored/state/queues.ts";

@@ -2,7 +2,7 @@
 
 import type { WriterReport } from "../../../format/archive_space.ts";
 import { isFresh, readSpaceState } from "../../stored/state/space.ts";
-import { type AgentStatus, runningAgents } from "../../transfer/nodes/roster.ts";
+import { type AgentStatus, runningAgents } from "../../stored/state/roster.ts";
 import { TOLD_WAIT_MS } from "../../transfer/nodes/member.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { nameOf, survey } from "../../stored/copies/survey.ts";

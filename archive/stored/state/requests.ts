@@ -27,7 +27,7 @@ export const MOST_STAGING_MS = 7 * DAY_MS;
 const FIELD = `${LOCAL_PREFIX}request.`, HOLD = `${LOCAL_PREFIX}hold.`;
 /**
  * The first byte of `.archive/state` that the owner of a request may lock (`lockAsOwner`).
- * nodes/roster.ts locks lower bytes, and store_fence.ts locks higher ones.
+ * roster.ts locks lower bytes, and store_fence.ts locks higher ones.
  */
 const FIRST_OWNER_BYTE = 2 ** 49;
 

@@ -20,7 +20,7 @@ import { REPLACED } from "../../stored/state/name_notes.ts";
 import { awaitsItsImport } from "../../stored/state/origin.ts";
 import { CHANGED, FOREVER, isBefore, TO_COPY } from "../../stored/state/queues.ts";
 import { currentStamp, newestStamp } from "../../stored/state/stamp.ts";
-import { copyCursor } from "./cursor.ts";
+import { copyCursor } from "../../stored/state/copy_cursor.ts";
 import { noteNames, replacementsUpTo, reviewNames, type WaitingFile } from "./names.ts";
 
 const KEY = "copy.look";

@@ -18,7 +18,7 @@ import type { RulesScan } from "../../stored/state/home_values.ts";
 import { changeOne } from "../../stored/state/inodes.ts";
 import { START } from "../../stored/state/queues.ts";
 import { firstMarked, isOfRules, readMarks, rulesId } from "../../stored/state/rules.ts";
-import { rulesAppliedUpTo } from "./cursor.ts";
+import { rulesAppliedUpTo } from "../../stored/state/copy_cursor.ts";
 import { requeue, type RequeueOptions } from "./requeue.ts";
 
 const FILES_PER_STEP = 20_000;

@@ -22,7 +22,7 @@ import { lastLook, noteChanges, oldestNote } from "./ages.ts";
 import { copyChanging } from "./changing.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../../stored/copies/copies.ts";
-import { CopyCursor, copyCursor, rulesAppliedUpTo } from "./cursor.ts";
+import { CopyCursor, copyCursor, rulesAppliedUpTo } from "../../stored/state/copy_cursor.ts";
 import { copyImported } from "./imported.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";

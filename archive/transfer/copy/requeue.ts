@@ -20,7 +20,7 @@ import { Copies } from "../../stored/copies/copies.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
 import { leftoverNames } from "../../stored/state/stamp.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
-import { rulesAppliedUpTo } from "./cursor.ts";
+import { rulesAppliedUpTo } from "../../stored/state/copy_cursor.ts";
 import { hasPlace, notePlaces } from "./moves.ts";
 import { placeForReleasing } from "../space/release_queue.ts";
 import {

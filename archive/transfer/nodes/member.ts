@@ -25,7 +25,7 @@ import {
   readRoster,
   removeEntry,
   writeEntry,
-} from "./roster.ts";
+} from "../../stored/state/roster.ts";
 
 /** The interval between two calls of `look`, unless the agent sleeps. */
 export const LOOK_MS = 500;

@@ -17,7 +17,7 @@ import { missingPoints } from "../../stored/points/heads.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";
 import type { StoreFence } from "../../stored/state/store_fence.ts";
-import { runningEntries } from "../../transfer/nodes/roster.ts";
+import { runningEntries } from "../../stored/state/roster.ts";
 
 /** A reason why the target cannot be removed yet. */
 export interface DrainObstacle {

@@ -8,7 +8,7 @@ import type { Archive } from "../../../archive/stored/state/home.ts";
 import { PackRecords } from "../../../archive/stored/state/pack_records.ts";
 import { agentOf } from "../../../archive/agent.ts";
 import { Member } from "../../../archive/transfer/nodes/member.ts";
-import { readRoster, writeEntry } from "../../../archive/transfer/nodes/roster.ts";
+import { readRoster, writeEntry } from "../../../archive/stored/state/roster.ts";
 import { drain } from "../../../archive/upkeep/reclaim/drain.ts";
 import { rule } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";

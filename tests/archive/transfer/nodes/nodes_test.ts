@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { agentOf } from "../../../../archive/agent.ts";
 import { copyPass } from "../../../../archive/transfer/copy/copy_pass.ts";
 import type { ArchiveEnv } from "../../../../archive/base/env.ts";
-import { runningAgents } from "../../../../archive/transfer/nodes/roster.ts";
+import { runningAgents } from "../../../../archive/stored/state/roster.ts";
 import { restore } from "../../../../archive/transfer/restore/restore.ts";
 import { TO_COPY, TO_STAGE } from "../../../../archive/stored/state/queues.ts";
 import { DeposedError, takeTerm, takeTermAfter } from "../../../../archive/stored/state/term.ts";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { RECORD_BYTES } from "../../../../../archive/stored/targets/tape/layout.ts";
 import { copyFiles } from "../../../../../archive/agent/commands.ts";
-import { copyCursor } from "../../../../../archive/transfer/copy/cursor.ts";
+import { copyCursor } from "../../../../../archive/stored/state/copy_cursor.ts";
 import { openArchive } from "../../../../../archive/stored/state/home.ts";
 import { isBefore } from "../../../../../archive/stored/state/queues.ts";
 import { keysOf } from "../suite.ts";

@@ -12,9 +12,9 @@
 
 import type { Position } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
-import { type Archive, PREFIX } from "../../stored/state/home.ts";
-import { changeOne, describeOne } from "../../stored/state/inodes.ts";
-import { isBefore, START } from "../../stored/state/queues.ts";
+import { type Archive, PREFIX } from "./home.ts";
+import { changeOne, describeOne } from "./inodes.ts";
+import { isBefore, START } from "./queues.ts";
 
 const CURSOR = `${PREFIX}copy.cursor`, HORIZON = `${PREFIX}copy.horizon`;
 

@@ -11,10 +11,10 @@
  */
 
 import { EVERYWHERE } from "../../../fs/live/volume.ts";
-import { type Archive, PREFIX } from "../../stored/state/home.ts";
-import type { RosterEntry } from "../../stored/state/home_values.ts";
-import { changeOne, describeOne } from "../../stored/state/inodes.ts";
-import { latestTerm } from "../../stored/state/term.ts";
+import { type Archive, PREFIX } from "./home.ts";
+import type { RosterEntry } from "./home_values.ts";
+import { changeOne, describeOne } from "./inodes.ts";
+import { latestTerm } from "./term.ts";
 
 const KEY = "agent.";
 /**
