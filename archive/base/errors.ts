@@ -81,11 +81,11 @@ export class SettingError extends TargetError {
 
 /**
  * The source of an import cannot be read at the moment. This says nothing about the file that was
- * being read.
+ * being read. With `isPartial`, only a part of the source is away, such as a filesystem below it.
  */
 export class SourceAwayError extends FsError {
   override readonly name = "SourceAwayError";
-  constructor(message: string) {
+  constructor(message: string, readonly isPartial = false) {
     super(EIO, message);
   }
 }

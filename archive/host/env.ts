@@ -128,19 +128,19 @@ export function openTargets(
   const clock = systemWallClock(signal),
     spool = new DirectorySpool(config.spool, owner, clock, config.index);
   const around = { spool, clock, random: new SystemRandom(), monitor };
+  const forTargets = {
+    ...around,
+    runtimeDir: runtimeDir(),
+    directories: [...config.targets.values()].filter((t) => "directory" in t).length,
+    probes: new Set<() => void>(),
+  };
   return {
     config,
     policy: config.policy,
     targets: new Map(
       config.targets.entries().map((
         [name, t],
-      ) => [
-        name,
-        asSeenFromHere(
-          opened.use(openTarget(name, t, { ...around, runtimeDir: runtimeDir() })),
-          config,
-        ),
-      ]),
+      ) => [name, asSeenFromHere(opened.use(openTarget(name, t, forTargets)), config)]),
     ),
     ...around,
     openSource: sourceOpener(around, opened),

@@ -328,7 +328,7 @@ export class BucketListing implements SourceListing {
         ContinuationToken,
       };
       const page = await connection.request("list", wanted, async (s3) => {
-        const page = await s3.listObjectsV2(input, connection.longWait(s3, "list"));
+        const page = await s3.listObjectsV2(input, connection.longWait("list"));
         const next = page.NextContinuationToken;
         if (page.IsTruncated === false || (next && next !== input.ContinuationToken)) return page;
         throw new Error("the reply is not a whole list");

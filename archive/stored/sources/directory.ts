@@ -7,8 +7,8 @@
  *   users may have replaced any name with a link since the import.
  * - A file's identity is checked before the first read and after each read. The identity includes
  *   the inode number and the ctime, which no user can set, if the filesystem has them.
- * - A hanging file server blocks no other work: each system call on the source runs in another
- *   thread, and has a deadline.
+ * - A hanging file server blocks no other work: each system call on the source goes through
+ *   calls.ts.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
@@ -26,9 +26,7 @@ import { Descriptor, nullFor, openPath } from "../../../fs/live/descriptor.ts";
 import { LiveFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import type { Range } from "../../../fs/live/volume.ts";
-import { callInThread } from "../../../fs/sys/call_threads.ts";
 import { O_NONBLOCK } from "../../../fs/sys/libc.ts";
-import type { SystemCalls } from "../../../fs/sys/system_calls.ts";
 import { DamageError, SourceAwayError } from "../../base/errors.ts";
 import {
   type DirectoryAddress,
@@ -39,44 +37,18 @@ import {
   type SourceReader,
 } from "../../base/import_source.ts";
 import { together } from "../../base/together.ts";
+import { SourceCalls } from "./calls.ts";
 import { addressOf, headOf, identityText } from "./filesystems.ts";
 import { wholeBlocks } from "./holes.ts";
 import { sparseMember } from "./tar_members.ts";
 
-interface Calling {
-  readonly calls: SystemCalls;
-  readonly deadlineMs: number;
-}
-
-const IN_THREADS: Calling = { calls: callInThread, deadlineMs: 60_000 };
+const CALLS = new SourceCalls();
 /** These errors concern a single file. Any other error may concern the whole filesystem. */
 const OF_THE_FILE = [ENOENT, ENOTDIR, ELOOP, ENXIO, EACCES, EIO];
 /**
  * The flags for opening a source file. `O_NONBLOCK` avoids waiting if a FIFO has replaced the file.
  */
 export const TO_READ = O_NOFOLLOW | O_NOATIME | O_NONBLOCK;
-
-/**
- * The source directories in which a system call has missed its deadline and has not returned yet.
- * Further calls in these directories fail at once, because each call would block one more thread.
- */
-const hanging = new Set<string>();
-
-function callsWithDeadline(directory: string, { calls, deadlineMs }: Calling): SystemCalls {
-  const silence = () =>
-    new SourceAwayError(`source ${directory}: no reply for ${deadlineMs / 1000} s`);
-  return (name, args) => {
-    if (hanging.has(directory) && name !== "close") return Promise.reject(silence());
-    const call = calls(name, args), result = Promise.withResolvers<number>();
-    const timer = setTimeout(() => {
-      hanging.add(directory);
-      Promise.allSettled([call]).then(() => hanging.delete(directory));
-      result.reject(silence());
-    }, deadlineMs);
-    call.finally(() => clearTimeout(timer)).then(result.resolve, result.reject);
-    return result.promise;
-  };
-}
 
 export class DirectoryReader implements SourceReader {
   /** The open directories, by absolute path. The empty path stands for `/`. */
@@ -87,7 +59,7 @@ export class DirectoryReader implements SourceReader {
 
   constructor(
     private readonly address: DirectoryAddress,
-    private readonly calling = IN_THREADS,
+    private readonly calls = CALLS,
   ) {
     this.#root = address.directory.replace(/\/$/, "");
   }
@@ -128,8 +100,9 @@ export class DirectoryReader implements SourceReader {
     const open = async () => {
       const flags = O_PATH | O_DIRECTORY | O_NOFOLLOW;
       if (path !== "") return new Descriptor(await this.#openAt(path, flags));
-      const calls = callsWithDeadline(this.address.directory, this.calling);
-      return new Descriptor({ ...await openPath("/", { flags, blocking: true }), calls });
+      const root = await openPath("/", { flags, blocking: true });
+      const calls = this.calls.callsFrom(root.fd, this.address.directory);
+      return new Descriptor({ ...root, calls });
     };
     if (!this.#directories.has(path)) this.#directories.set(path, open());
     return this.#directories.get(path)!;
@@ -155,7 +128,7 @@ export class DirectoryReader implements SourceReader {
   readonly #failed = async (path: string, e: unknown): Promise<never> => {
     if (!(e instanceof FsError) || e instanceof SourceAwayError) throw e;
     // Check the mount again, because the whole source may have disappeared since it was opened.
-    await using again = new DirectoryReader(this.address, this.calling);
+    await using again = new DirectoryReader(this.address, this.calls);
     await again.#requireMounted();
     const line = `its source ${path} cannot be read: ${strerror(e.errno)}`;
     if (!OF_THE_FILE.includes(e.errno)) throw new SourceAwayError(line);

@@ -9,8 +9,8 @@
  * - Only `prepare`, or storing a label, may make the first write in a root. A root without labels
  *   may be a mount point with nothing mounted on it, or a new disk that replaces a failed one.
  *   Running jobs must leave such a root empty.
- * - No call blocks the event loop. While a call is past its deadline, no further call is started,
- *   so that a hanging server does not use up the runtime's threads.
+ * - No call blocks the event loop, and the target never occupies more than its share of the
+ *   runtime's threads. So a hanging server cannot hold up the calls on other filesystems.
  */
 
 import { statfs } from "node:fs/promises";
@@ -43,13 +43,15 @@ import { cString, O_NONBLOCK, O_RDONLY } from "../../../fs/sys/libc.ts";
 import { PAGE } from "../../../fs/sys/memory.ts";
 import { rethrowIfFatal, TargetError } from "../../base/errors.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
-import { DirectoryDraft, type IncomingFile } from "./directory_draft.ts";
+import { type CallBytes, DirectoryDraft, type IncomingFile } from "./directory_draft.ts";
 import { PackFolders } from "./directory_folders.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { checkedKey, isKey } from "../../base/keys.ts";
 import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_names.ts";
 import { probeKey, proveTarget } from "./probe.ts";
 import { ScopedReader } from "./scope.ts";
+import { Liveness, type LivenessOptions, SilenceError } from "../../base/liveness.ts";
+import { Slots } from "../../base/slots.ts";
 import { slowestMs } from "../../base/slowest.ts";
 import type { ByteSource, Draft, ReadOptions, RemovableTarget } from "../../base/target.ts";
 
@@ -68,6 +70,16 @@ const SPARE_PAIRS = 8;
 const INCOMING = ".incoming", LABELS = "labels/";
 const OF_ONE_PACK = /^(packs|manifests)\/[0-9a-f]{2}\/[0-9a-f]{10}[\w.]*$/;
 const SWEEP_MS = 60_000;
+/**
+ * The runtime has 32 threads for blocking calls. The directory targets of a configuration share this
+ * many, and need one more each for their probes. The rest is left for the spool and for name lookups.
+ */
+const SHARED_THREADS = 20;
+/**
+ * The longest time for which a call that transfers data outlasts the server's silence. A probe can be
+ * queued behind a few megabytes of that data, but not behind all of it.
+ */
+const MOST_GRACE_MS = slowestMs(2 * CHUNK);
 const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
 
 const OTHER_FILESYSTEM = "set directory to a place on another filesystem, or serve this one by S3";
@@ -95,7 +107,7 @@ const OF_A_FILE = [...OF_LOST_BYTES, ESTALE, EACCES, EPERM, EISDIR, ELOOP];
  */
 const NO_LINKS = [EPERM, EOPNOTSUPP, ENOSYS, EINVAL, EXDEV, EIO];
 
-/** A failed system call on the target. `callErrno` is 0 if the call missed its deadline. */
+/** A failed system call on the target. `callErrno` is 0 if the call has got no reply. */
 class CallError extends TargetError {
   constructor(target: string, message: string, readonly callErrno: number) {
     super(target, "unavailable", message);
@@ -178,6 +190,13 @@ async function makeRoot(path: string): Promise<void> {
 
 const entriesOf = (path: string) => Array.fromAsync(Deno.readDir(path));
 
+export interface DirectoryOptions extends Pick<LivenessOptions, "onLateProbe"> {
+  /** The number of directory targets in the configuration. */
+  readonly directories?: number;
+  /** The time after which a call is given up, even if the filesystem answers other calls. */
+  readonly deadlineMs?: number;
+}
+
 export class DirectoryTarget implements RemovableTarget {
   readonly isCold = false;
   readonly readCost = "request";
@@ -192,14 +211,25 @@ export class DirectoryTarget implements RemovableTarget {
     isLoss: (e) => e instanceof CallError && OF_LOST_BYTES.includes(e.callErrno),
   });
   readonly #folders = new PackFolders();
-  #overdue = 0;
+  readonly liveness: Liveness;
+  readonly #threads: Slots;
+  readonly #deadlineMs: number;
   #sweptAt = 0;
 
   constructor(
     readonly name: string,
     private readonly root: string,
-    private readonly deadlineMs = 60_000,
-  ) {}
+    { directories = 1, deadlineMs = 60_000, onLateProbe }: DirectoryOptions = {},
+  ) {
+    this.#deadlineMs = deadlineMs;
+    this.#threads = new Slots(Math.max(1, Math.floor(SHARED_THREADS / directories) - 1));
+    this.liveness = new Liveness({
+      probe: () => this.#probe(),
+      isFilesystem: true,
+      onLateProbe,
+      deadlineMs,
+    });
+  }
 
   async prepare(): Promise<void> {
     await this.#call("create", this.root, makeRoot);
@@ -251,10 +281,10 @@ export class DirectoryTarget implements RemovableTarget {
     });
     return {
       file,
-      call: (work, unsyncedBytes) => this.#call("write", path, work, unsyncedBytes),
+      call: (work, bytes) => this.#call("write", path, work, bytes),
       publish: (key) => this.#publish(temporary, key),
       discard: async () => {
-        file[Symbol.dispose]();
+        this.#close(file);
         abandonIncomingName(name);
         // If the file cannot be removed now, `#sweep` removes it later.
         await this.#remove(temporary).catch(() => {});
@@ -290,12 +320,16 @@ export class DirectoryTarget implements RemovableTarget {
       await writing;
       // Direct I/O does not fill the host's page cache, and leaves little for `fsync` to wait for.
       file.setDirect(chunk.length % PAGE === 0);
-      writing = ahead(this.#call("write", path, () => file.write(chunk, offset)));
+      writing = ahead(
+        this.#call("write", path, () => file.write(chunk, offset), { moved: chunk.length }),
+      );
       at += chunk.length;
     }
     await writing;
     this.#keepPair(pair);
-    await this.#call("write", path, () => file.sync().then(() => file.close()), source.size);
+    await this.#call("write", path, () => file.sync().then(() => file.close()), {
+      unsynced: source.size,
+    });
   }
 
   /** Returns the directories on the path to `key`, beginning with the root. */
@@ -348,10 +382,16 @@ export class DirectoryTarget implements RemovableTarget {
 
   async *#read(key: string, { range, uncached }: ReadOptions): AsyncIterable<Uint8Array> {
     const path = this.#pathOf(key), open = () => DiskFile.open(path, O_RDONLY | O_NONBLOCK);
-    using file = await this.#find(path, open) ?? this.#missing(path);
+    const file = await this.#find(path, open) ?? this.#missing(path);
+    using _open = { [Symbol.dispose]: () => this.#close(file) };
     if (!uncached && range !== undefined && range.length <= SMALL_READ) {
       const into = new Uint8Array(range.length);
-      const length = await this.#call("read", path, () => file.read(into, range.offset));
+      const length = await this.#call(
+        "read",
+        path,
+        () => file.read(into, range.offset),
+        { moved: into.length },
+      );
       return yield* length > 0 ? [into.subarray(0, length)] : [];
     }
     if (uncached) await this.#call("read", path, () => file.dropCache());
@@ -365,9 +405,8 @@ export class DirectoryTarget implements RemovableTarget {
         0,
         Math.min(step, Math.ceil((end - at) / unit) * unit),
       );
-      return ahead(
-        this.#call("read", path, async () => into.subarray(0, await file.read(into, at))),
-      );
+      const read = async () => into.subarray(0, await file.read(into, at));
+      return ahead(this.#call("read", path, read, { moved: into.length }));
     };
     let at = start - start % unit;
     for (let next: Promise<Uint8Array> | null = fetch(at); next !== null; at += step) {
@@ -452,52 +491,48 @@ export class DirectoryTarget implements RemovableTarget {
     return this.#call("remove", path, () => Deno.remove(path).catch(except(ENOENT)));
   }
 
-  /**
-   * Runs a filesystem call with a deadline, and converts its failure to a `CallError`.
-   *
-   * `unsyncedBytes` is how much cached data the call may have to write out first, since a
-   * filesystem can cache a whole file until it is synced or closed. The deadline is extended by the
-   * time that those bytes may need, as long as the server still answers other calls.
-   */
+  /** Runs a filesystem call unless the server is silent, and converts its failure to a `CallError`. */
   #call<T>(
     verb: string,
     path: string,
     call: (path: string) => Promise<T>,
-    unsyncedBytes = 0,
+    { moved = 0, unsynced = 0 }: CallBytes = {},
   ): Promise<T> {
-    return new Promise((resolve, reject) => {
-      const fail = (why: string, errno = 0) =>
-        reject(new CallError(this.name, `cannot ${verb} ${path}: ${why}`, errno));
-      const silence = (ms: number) => `no reply for ${ms / 1000} s`;
-      if (this.#overdue > 0) return fail(silence(this.deadlineMs));
-      let isLate = false, isOver = false, waitedMs = 0;
-      const expire = async () => {
-        const mayGoOn = waitedMs + this.deadlineMs <= slowestMs(unsyncedBytes);
-        waitedMs += this.deadlineMs;
-        const goesOn = mayGoOn && await this.#answers();
-        if (isOver) return;
-        if (goesOn) return void (timer = setTimeout(expire, this.deadlineMs));
-        isLate = true;
-        this.#overdue++;
-        fail(silence(waitedMs));
-      };
-      let timer = setTimeout(expire, this.deadlineMs);
-      const done = (result: T) =>
-        isLate && result instanceof DiskFile ? result.close() : resolve(result);
-      call(path).finally(() => {
-        isOver = true;
-        if (isLate) this.#overdue--;
-        else clearTimeout(timer);
-      }).then(done, (e) => fail(explained(e), errnoOfCall(e)));
+    let givenUp: SilenceError | null = null;
+    // A call that is given up while it waits for a thread must not run later.
+    const run = () => this.#threads.run(() => givenUp ? Promise.reject(givenUp) : call(path));
+    return this.liveness.call(run, {
+      deadlineMs: this.#deadlineMs * (1 + Math.floor(slowestMs(unsynced) / this.#deadlineMs)),
+      graceMs: Math.min(slowestMs(moved + unsynced), MOST_GRACE_MS),
+      abort: (reason) => givenUp = reason,
+      discard: (result) => result instanceof DiskFile && this.#close(result),
+    }).catch((e) => {
+      const [why, errno] = e instanceof SilenceError
+        ? [e.message, 0]
+        : [explained(e), errnoOfCall(e)];
+      throw new CallError(this.name, `cannot ${verb} ${path}: ${why}`, errno);
     });
   }
 
+  /** Closes a file in the background. That takes a thread, since it can wait for the server. */
+  #close(file: DiskFile): void {
+    void this.#threads.run(() => file.close());
+  }
+
   /**
-   * Returns whether the filesystem still answers. It uses `statfs`, because a network filesystem
-   * passes that call to its server, instead of answering from a cache.
+   * Resolves when the filesystem has answered, if only with an error. A network filesystem passes
+   * `statfs` to its server. A local or FUSE filesystem answers that from memory, so the probe also
+   * reads a label past the caches.
    */
-  #answers(): Promise<boolean> {
-    return this.#call("read", this.root, (path) => statfs(path)).then(() => true, () => false);
+  async #probe(): Promise<void> {
+    const readLabel = async () => {
+      await statfs(this.root);
+      const [{ name }] = await entriesOf(`${this.root}/${LABELS}`);
+      using file = await DiskFile.open(`${this.root}/${LABELS}${name}`, O_RDONLY | O_NONBLOCK);
+      file.setDirect(true);
+      await file.read(alignedBuffer(PAGE), 0);
+    };
+    await Promise.allSettled([readLabel()]);
   }
 
   #takePair(): Uint8Array[] {
@@ -513,6 +548,7 @@ export class DirectoryTarget implements RemovableTarget {
   }
 
   [Symbol.dispose](): void {
+    this.liveness[Symbol.dispose]();
     this.#sparePairs.length = 0;
   }
 }

@@ -20,14 +20,22 @@ import type { DiskFile } from "./disk_file.ts";
  */
 const LEAST_WINDOW_BYTES = 4 << 20, MOST_WINDOW_BYTES = 128 << 20, QUICK_SYNC_MS = 1000;
 
+/** The data that a call may have to transfer. */
+export interface CallBytes {
+  /** The bytes that the call itself reads or writes. */
+  readonly moved?: number;
+  /**
+   * The cached data that the call may have to write out first, since a filesystem can cache a whole
+   * file until it is synced or closed. The call's deadline is extended by the time for these bytes.
+   */
+  readonly unsynced?: number;
+}
+
 /** A new file below `.incoming`. */
 export interface IncomingFile {
   readonly file: DiskFile;
-  /**
-   * Runs `work` with a deadline that allows time to write `unsyncedBytes`. A failure becomes a
-   * `TargetError`.
-   */
-  call(work: () => Promise<void>, unsyncedBytes: number): Promise<void>;
+  /** Runs `work` with a deadline. A failure becomes a `TargetError`. */
+  call(work: () => Promise<void>, bytes: CallBytes): Promise<void>;
   /** Durably renames the file, which must be closed, to `key`. */
   publish(key: string): Promise<void>;
   /** Closes the file and removes its temporary name. Never fails. */
@@ -58,7 +66,7 @@ export class DirectoryDraft implements Draft {
 
   async write(data: Uint8Array, offset: number): Promise<void> {
     // Allow extra time, because this write may have to wait for the sync of the previous window.
-    await this.#attempt((file) => file.write(data, offset), this.#syncingBytes);
+    await this.#attempt((file) => file.write(data, offset), this.#syncingBytes, data.length);
     this.#unsyncedBytes += data.length;
     if (this.#unsyncedBytes < this.#windowBytes) return;
     await this.#syncing;
@@ -93,9 +101,9 @@ export class DirectoryDraft implements Draft {
     return this.#discarded ??= this.#syncing.then(() => this.incoming.discard());
   }
 
-  async #attempt(work: (file: DiskFile) => Promise<void>, unsyncedBytes = 0): Promise<void> {
+  async #attempt(work: (file: DiskFile) => Promise<void>, unsynced = 0, moved = 0): Promise<void> {
     if (this.#failure !== null) return;
-    await this.incoming.call(() => work(this.incoming.file), unsyncedBytes).catch((e) =>
+    await this.incoming.call(() => work(this.incoming.file), { unsynced, moved }).catch((e) =>
       this.#failure ??= e
     );
   }

@@ -14,6 +14,8 @@ import {
 import { DirectoryTarget } from "./directory.ts";
 import { EncodedTarget } from "./encoding/target.ts";
 import { inThreads } from "./hashing/hashers.ts";
+import type { S3Target } from "./s3/bucket.ts";
+import type { S3Env } from "./s3/connection.ts";
 import { isCleaningCartridge } from "./tape/hardware.ts";
 import { systemHost } from "./tape/host.ts";
 import { TapeTarget } from "./tape/target.ts";
@@ -22,6 +24,13 @@ import type { RemovableTarget } from "../../base/target.ts";
 interface TargetEnv extends Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool"> {
   /** This host's runtime directory, which holds the lock files of tape devices. */
   readonly runtimeDir: string;
+  /** The number of directory targets in the configuration. */
+  readonly directories?: number;
+  /**
+   * The functions that start a probe of each open target. When one target's probe is late, all are
+   * probed, so that a command does not wait for one silent target after another.
+   */
+  readonly probes?: Set<() => void>;
 }
 
 export function openTarget(
@@ -58,9 +67,11 @@ function openEncoded(
 
 function openPlain(name: string, settings: TargetSettings, env: TargetEnv): RemovableTarget {
   if ("drives" in settings) return openTapes(name, settings, env);
-  return "s3" in settings
-    ? lazyS3(name, settings, env)
-    : new DirectoryTarget(name, settings.directory);
+  const onLateProbe = () => env.probes?.forEach((probe) => probe());
+  if ("s3" in settings) return lazyS3(name, settings, { ...env, onLateProbe });
+  const target = new DirectoryTarget(name, settings.directory, { ...env, onLateProbe });
+  env.probes?.add(() => target.liveness.probe());
+  return target;
 }
 
 export const openTapes = (name: string, settings: TapeSettings, env: TargetEnv): TapeTarget =>
@@ -79,15 +90,18 @@ export const openTapes = (name: string, settings: TapeSettings, env: TargetEnv):
  * Returns an S3 target that loads the SDK on first use, since loading the SDK can take longer than
  * the rest of a command.
  */
-function lazyS3(name: string, settings: S3Settings, env: TargetEnv): RemovableTarget {
+function lazyS3(name: string, settings: S3Settings, env: TargetEnv & S3Env): RemovableTarget {
   const { lock_for: lockMs } = settings;
-  let target: RemovableTarget | undefined;
-  const loaded = async (): Promise<RemovableTarget> => {
+  let target: S3Target | undefined, isDisposed = false;
+  const loaded = async (): Promise<S3Target & RemovableTarget> => {
     const Bucket = lockMs === undefined
       ? (await import("./s3/bucket.ts")).S3Target
       : (await import("./s3/locked_bucket.ts")).LockedS3Target;
     return target ??= new Bucket(name, settings, env);
   };
+  env.probes?.add(() =>
+    void loaded().then(({ connection }) => isDisposed || connection.liveness.probe())
+  );
   return {
     name,
     isCold: isCold(settings),
@@ -110,6 +124,9 @@ function lazyS3(name: string, settings: S3Settings, env: TargetEnv): RemovableTa
       yield* (await loaded()).list(prefix, after);
     },
     remove: async (key) => (await loaded()).remove(key),
-    [Symbol.dispose]: () => target?.[Symbol.dispose](),
+    [Symbol.dispose]() {
+      isDisposed = true;
+      target?.[Symbol.dispose]();
+    },
   };
 }

@@ -92,7 +92,7 @@ export async function readSmallImported(archive: Archive, files: readonly Survey
       const isDense = lengthOf(await Array.fromAsync(source.dataRanges())) === origin.size;
       if (isDense) found.set(file, await readListed(source, origin));
     } catch (e) {
-      if (e instanceof SourceAwayError) away.add(origin.import);
+      if (e instanceof SourceAwayError && !e.isPartial) away.add(origin.import);
       found.set(file, rethrowIfFatal(e));
     }
   });

@@ -458,12 +458,16 @@ export class Copier implements AsyncDisposable {
 
   /**
    * Postpones an imported file whose source cannot be reached. If the file is in the queue
-   * `IMPORTED`, no failure is noted on its inode, because there may be millions of such files.
+   * `IMPORTED`, no failure is noted on its inode, because there may be millions of such files. But
+   * if only a part of the source is away, the file leaves that queue, so that the files behind it
+   * get their turn.
    */
-  #awaitSource(file: SurveyedFile, { message }: SourceAwayError): void {
+  #awaitSource(file: SurveyedFile, { message, isPartial }: SourceAwayError): void {
     const { info } = file;
-    this.awaySources.set(originOf(info)!.import, message);
-    if (!IMPORTED.has(info)) this.#changes.push(tryingAgain(info, message, this.agent.clock.now()));
+    if (!isPartial) this.awaySources.set(originOf(info)!.import, message);
+    if (isPartial || !IMPORTED.has(info)) {
+      this.#changes.push(tryingAgain(info, message, this.agent.clock.now()));
+    }
     this.tell(outcome(file, "later", message));
   }
 

@@ -8,6 +8,7 @@ import { ENOSPC } from "../../../format/errno.ts";
 import { type ArchiveEnv, newId, type Spool, type SpoolFile } from "../../../archive/base/env.ts";
 import { SpoolError } from "../../../archive/base/errors.ts";
 import type { OpenSource } from "../../../archive/base/import_source.ts";
+import type { StartTimer } from "../../../archive/base/liveness.ts";
 import { Monitor } from "../../../archive/base/monitor.ts";
 import type { Policy, Rule } from "../../../archive/base/policy/policy.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
@@ -48,6 +49,8 @@ export class Site {
   /** No sleep is shorter, so that polling costs little. */
   leastSleepMs = 0;
   readonly #sleepers: { at: number; wake: () => void }[] = [];
+  /** The turns of timers that were cancelled. No time passes in them. */
+  #idleTurns = 0;
 
   constructor(names = ["a"], seed = 1) {
     this.random = new SeededRandom(seed);
@@ -102,11 +105,12 @@ export class Site {
       await step(what);
       signal.throwIfAborted();
     };
+    const links = { startTimer: this.startTimer, signal, probes: new Set<() => void>() };
     const env: ArchiveEnv = {
       policy: this.policy,
       volume: modelVolume(disk, guarded, this.batch, mount),
       targets: new Map(
-        targets.map((name) => [name, modelTarget(name, this.places[name], guarded)]),
+        targets.map((name) => [name, modelTarget(name, this.places[name], guarded, links)]),
       ),
       openSource: (address) => this.openSource(address),
       spool: this.#spool(),
@@ -126,15 +130,25 @@ export class Site {
 
   /** Time passes when nothing else can go on. */
   sleep(ms: number): Promise<void> {
-    return new Promise((wake) => {
-      this.#sleepers.push({ at: this.now + Math.max(ms, this.leastSleepMs), wake });
-      setImmediate(() => {
-        const next = this.#sleepers.sort((a, b) => a.at - b.at).shift()!;
-        this.now = Math.max(this.now, next.at);
-        next.wake();
-      });
-    });
+    return new Promise((wake) => this.startTimer(Math.max(ms, this.leastSleepMs), wake));
   }
+
+  readonly startTimer: StartTimer = (ms, wake) => {
+    const sleepers = this.#sleepers, sleeper = { at: this.now + ms, wake };
+    sleepers.push(sleeper);
+    setImmediate(() => {
+      if (this.#idleTurns > 0) return void this.#idleTurns--;
+      const next = sleepers.sort((a, b) => a.at - b.at).shift()!;
+      this.now = Math.max(this.now, next.at);
+      next.wake();
+    });
+    const cancel = () => {
+      if (!sleepers.includes(sleeper)) return;
+      sleepers.splice(sleepers.indexOf(sleeper), 1);
+      this.#idleTurns++;
+    };
+    return { [Symbol.dispose]: cancel };
+  };
 
   /** Its locks exclude nobody, as on different hosts. */
   #spool(): Spool {

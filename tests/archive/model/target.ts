@@ -1,8 +1,10 @@
 /** A target in memory, with the faults of real ones. */
 
 import assert from "node:assert/strict";
-import { ColdError, TargetError } from "../../../archive/base/errors.ts";
+import { ColdError, rethrowIfFatal, TargetError } from "../../../archive/base/errors.ts";
 import type { Draft, RemovableTarget, Target } from "../../../archive/base/target.ts";
+import { SilenceError } from "../../../archive/base/liveness.ts";
+import { type Links, ModelServer } from "./server.ts";
 import { memoryFile } from "./site.ts";
 import type { Step } from "./volume.ts";
 
@@ -10,6 +12,8 @@ export const FAULTS = [
   "away",
   "unmounted",
   "full",
+  /** Requests get no answer. */
+  "silent",
   /** Stores, and says that it failed. */
   "timeout",
   // These say that all went well.
@@ -19,12 +23,15 @@ export const FAULTS = [
   "misreads",
 ] as const;
 
+type Fault = typeof FAULTS[number];
+
 /** No multiple of a block. */
 const CHUNK = 10_000;
 
 export class ModelPlace {
   readonly objects = new Map<string, Uint8Array>();
-  fault: typeof FAULTS[number] | null = null;
+  #fault: Fault | null = null;
+  readonly server = new ModelServer();
   isCold = false;
   /** Reading takes a cartridge. */
   isTape = false;
@@ -46,6 +53,15 @@ export class ModelPlace {
   /** Called with what a process stores, before any fault changes it. */
   onStore: (key: string, bytes: Uint8Array) => void = () => {};
 
+  get fault(): Fault | null {
+    return this.#fault;
+  }
+
+  set fault(fault: Fault | null) {
+    this.#fault = fault;
+    this.server.isSilent = fault === "silent";
+  }
+
   packs(): string[] {
     return [...this.objects.keys()].filter((key) => key.startsWith("packs/"));
   }
@@ -60,12 +76,13 @@ const spoilt = (bytes: Uint8Array, at = bytes.length >> 1) => bytes.with(at, byt
 /** Another bit, or reading a spoilt object back wrongly would make it look whole. */
 const misread = (bytes: Uint8Array, at = bytes.length >> 1) => bytes.with(at, bytes[at] ^ 2);
 
-function modelDraft(target: Target, place: ModelPlace): Draft {
+function modelDraft(target: Target, place: ModelPlace, answers: () => Promise<boolean>): Draft {
   const file = memoryFile();
   let hasFailed = false;
   const draft: Draft = {
     async write(data, offset) {
-      hasFailed ||= place.fault === "away" || place.fault === "full";
+      hasFailed ||= place.fault === "away" || place.fault === "full" ||
+        place.fault === "silent" && !await answers();
       if (!hasFailed) await file.write(data, offset);
     },
     async commit(key, size) {
@@ -79,9 +96,22 @@ function modelDraft(target: Target, place: ModelPlace): Draft {
   return draft;
 }
 
-export function modelTarget(name: string, place: ModelPlace, step: Step): RemovableTarget {
+export function modelTarget(
+  name: string,
+  place: ModelPlace,
+  step: Step,
+  links: Links,
+): RemovableTarget {
+  const link = place.server.linkFrom(links);
+  const ask = () =>
+    link.ask()?.catch((e: unknown) => {
+      throw e instanceof SilenceError ? new TargetError(name, "unavailable", e.message) : e;
+    });
+  const answers = async () => !(await ask()?.catch(rethrowIfFatal));
   const objects = async (what: string) => {
     await step(`${name}: ${what}`);
+    const answer = ask();
+    if (answer !== undefined) await answer;
     if (place.fault === "away") throw new TargetError(name, "unavailable", "it is away");
     return place.fault === "unmounted" ? new Map<string, Uint8Array>() : place.objects;
   };
@@ -94,7 +124,7 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Remova
     name,
     isCold: place.isCold,
     readCost: place.isCold ? "thaw" : place.isTape ? "cartridge" : "request",
-    ...place.hidden && { unfiltered: modelTarget(name, place.hidden, step) },
+    ...place.hidden && { unfiltered: modelTarget(name, place.hidden, step, links) },
     prepare: async () => void await objects("prepare"),
     async store(key, source) {
       const bytes = new Uint8Array(source.size);
@@ -107,9 +137,10 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Remova
       else if (fault !== "drops") all.set(key, fault === "spoils" ? spoilt(bytes) : bytes);
       if (fault === "timeout") throw new TargetError(name, "unavailable", "no answer");
     },
-    beginDraft() {
-      const isPossible = place.takesDrafts && !place.isCold && place.fault !== "away";
-      return Promise.resolve(isPossible ? modelDraft(this, place) : null);
+    async beginDraft() {
+      const isPossible = place.takesDrafts && !place.isCold && place.fault !== "away" &&
+        (place.fault !== "silent" || await answers());
+      return isPossible ? modelDraft(this, place, answers) : null;
     },
     sizeOf: async (key) => (await get("size", key)).length,
     async *read(key, { range = { offset: 0, length: Infinity } } = {}) {

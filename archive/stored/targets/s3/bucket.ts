@@ -33,7 +33,7 @@ import { PACKS, Upload } from "./upload.ts";
 export class S3Target implements RemovableTarget {
   readonly isCold: boolean;
   readonly readCost: ReadCost;
-  protected readonly connection: S3Connection;
+  readonly connection: S3Connection;
   readonly #thaws: Thaws;
   readonly #storing = new Map<string, Promise<void>>();
   readonly #reader = new ScopedReader({
@@ -202,7 +202,7 @@ export class S3Target implements RemovableTarget {
       const StartAfter = after === undefined || ContinuationToken ? undefined : prefix + after;
       const input = { Bucket, Prefix: prefix + wanted, StartAfter, ContinuationToken, MaxKeys };
       const page = await this.connection.request("list", wanted, async (s3) => {
-        const page = await s3.listObjectsV2(input, this.connection.longWait(s3, "list"));
+        const page = await s3.listObjectsV2(input, this.connection.longWait("list"));
         const next = page.NextContinuationToken;
         if (page.IsTruncated === false || (next && next !== ContinuationToken)) return page;
         throw new Error("the reply is not a whole list");

@@ -1,6 +1,7 @@
 /**
  * Wraps the SDK's client for one bucket. Every S3 request passes through this file, which retries
- * it after temporary failures, and turns a final failure into a message with advice.
+ * it after temporary failures, and turns a final failure into a message with advice. While the
+ * server is silent (base/liveness.ts), a request fails at once.
  *
  * Invariants:
  * - The SDK never contacts a cloud's metadata address, because it is given every setting that it
@@ -14,13 +15,20 @@ import { TargetError, type TargetFailure } from "../../../base/errors.ts";
 import { type BucketAddress, bucketAddress, type S3Settings } from "../../../base/policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
 import { checkedKey } from "../../../base/keys.ts";
+import {
+  Liveness,
+  type LivenessOptions,
+  SILENCE_MS,
+  SilenceError,
+} from "../../../base/liveness.ts";
 import { slowestMs } from "../../../base/slowest.ts";
 import { adviceFor, clockText, type Verb } from "./advice.ts";
+import { originOfKeys } from "./credentials.ts";
 import { KeyCache } from "./key_cache.ts";
 import { PartBuffers } from "./part_buffers.ts";
 import { UploadWindow } from "./upload_window.ts";
 import { proxyVariableFor } from "./proxy.ts";
-import { SilenceError, Transport, type WaitOptions } from "./transport.ts";
+import { Transport, type WaitOptions } from "./transport.ts";
 
 export interface RetryLimits {
   readonly deadlineMs: number;
@@ -31,7 +39,7 @@ export interface RetryLimits {
   readonly pausesMs: readonly number[];
 }
 
-export type S3Env = Pick<ArchiveEnv, "clock" | "monitor">;
+export type S3Env = Pick<ArchiveEnv, "clock" | "monitor"> & Pick<LivenessOptions, "onLateProbe">;
 
 export interface RequestOptions {
   /**
@@ -47,28 +55,28 @@ const THROTTLING = {
   totalMs: 600_000,
   silentMs: 10_000,
 };
-const PATIENCE: RetryLimits = { deadlineMs: 20_000, pausesMs: [100, 400, 1600] };
+const PATIENCE: RetryLimits = { deadlineMs: SILENCE_MS, pausesMs: [100, 400, 1600] };
 /**
  * The limits for requests that a healthy server may take long to answer. The longest wait is
  * `deadlines` times the normal deadline, plus `slowdown` times the time that the request's bytes
- * need on the slowest supported link. After each deadline, a HEAD request checks that the server is
- * alive. The wait ends early if more than `misses` of these checks in a row get no answer.
+ * need on the slowest supported link. The wait ends early if the server is silent, but only after
+ * `graces` deadlines.
  */
 const LONG_WAITS = {
   /**
    * A listing can be slow, because rclone's S3 server walks all directories of the storage behind
    * it before it replies.
    */
-  list: { deadlines: 30, slowdown: 0, misses: 0, coversBody: false },
+  list: { deadlines: 30, slowdown: 0, graces: 0, coversBody: false },
   /** An upload can be slow, because it shares the link with other parts and packs. */
-  send: { deadlines: 6, slowdown: 6, misses: 0, coversBody: false },
+  send: { deadlines: 6, slowdown: 6, graces: 0, coversBody: false },
   /**
    * Completing a multipart upload can be slow, because only then does rclone forward the whole
    * object to the storage behind it. Giving up would waste all the uploaded parts.
    */
-  complete: { deadlines: 30, slowdown: 1, misses: 5, coversBody: true },
+  complete: { deadlines: 30, slowdown: 1, graces: 5, coversBody: true },
 };
-/** The key for checking that the server is alive. No such object exists, but any reply will do. */
+/** The key that a probe asks for. No such object exists, but any reply will do. */
 const SIGN_OF_LIFE = "probe-alive";
 const PASSING_CODES = /^(RequestTime|OperationAborted)/;
 const STALE_KEYS = /^(ExpiredToken|InvalidToken|TokenRefreshRequired|InvalidAccessKeyId)/;
@@ -181,6 +189,7 @@ export class S3Connection implements Disposable {
   readonly address: BucketAddress;
   readonly buffers = new PartBuffers();
   readonly window = new UploadWindow();
+  readonly liveness: Liveness;
   #client: S3 | null = null;
   readonly #keys = new KeyCache(this);
   readonly #noted = new Set<string>();
@@ -193,6 +202,22 @@ export class S3Connection implements Disposable {
   ) {
     this.clock = env.clock;
     this.address = bucketAddress(settings);
+    this.liveness = new Liveness({
+      probe: (signal) => this.#probe(signal),
+      isFilesystem: false,
+      onLateProbe: env.onLateProbe,
+      deadlineMs: retryLimits.deadlineMs,
+    });
+  }
+
+  /** Rejects only if the server gives no answer. Each request reports other failures by itself. */
+  async #probe(abortSignal: AbortSignal): Promise<void> {
+    try {
+      await (this.#client ??= this.#connect())
+        .headObject(this.object(SIGN_OF_LIFE), { abortSignal });
+    } catch (e) {
+      if (isUnanswered(e as Error)) throw e;
+    }
   }
 
   object(key: string): { Bucket: string; Key: string } {
@@ -221,18 +246,11 @@ export class S3Connection implements Disposable {
    * Returns the options for a request that may take long (`LONG_WAITS`). `bytes` is how much data
    * must be transferred before the server can reply.
    */
-  longWait(s3: S3, kind: keyof typeof LONG_WAITS, bytes = 0): WaitOptions {
-    const { deadlines, slowdown, misses, coversBody } = LONG_WAITS[kind];
-    const mostMs = deadlines * this.retryLimits.deadlineMs + slowdown * slowestMs(bytes);
-    let missed = 0;
-    const goesOn = async (waitedMs: number) => {
-      if (waitedMs >= mostMs) return false;
-      const answers = await s3.headObject(this.object(SIGN_OF_LIFE))
-        .then(() => true, (e) => !isUnanswered(e));
-      missed = answers ? 0 : missed + 1;
-      return missed <= misses;
-    };
-    return { longWait: { goesOn, coversBody } };
+  longWait(kind: keyof typeof LONG_WAITS, bytes = 0): WaitOptions {
+    const { deadlines, slowdown, graces, coversBody } = LONG_WAITS[kind];
+    const { deadlineMs: usualMs } = this.retryLimits;
+    const deadlineMs = deadlines * usualMs + slowdown * slowestMs(bytes);
+    return { longWait: { deadlineMs, graceMs: graces * usualMs, coversBody } };
   }
 
   failure(message: string, kind: TargetFailure = "unavailable"): TargetError {
@@ -260,8 +278,13 @@ export class S3Connection implements Disposable {
     { outlastsThrottling = false }: RequestOptions = {},
   ): Promise<T> {
     for (let pauses = [...this.retryLimits.pausesMs], throttledMs = 0;;) {
-      const skewMs = this.skewMs;
+      const skewMs = this.skewMs, silence = this.liveness.refusal();
+      if (silence !== null) {
+        if (!this.#keys.areLacking) throw this.#failed(verb, key, silence);
+        throw this.failure(`${originOfKeys(this.settings)}: ${silence.message}`);
+      }
       try {
+        if (this.#keys.areLacking) await this.#awaitKeys();
         return await attempt(this.#client ??= this.#connect());
       } catch (e) {
         if (e instanceof TargetError || !(e instanceof Error)) throw e;
@@ -272,11 +295,20 @@ export class S3Connection implements Disposable {
         }
         const pause = pauses.shift();
         if (pause === undefined || !(mayPass(e) || this.#maySignBetter(e, skewMs))) {
+          if (isUnanswered(e)) this.liveness.noteUnreachable();
           throw this.#failed(verb, key, e);
         }
         await this.clock.sleep(pause);
       }
     }
+  }
+
+  /**
+   * Waits for keys as for the server. A probe needs the keys too, so the bucket counts as silent
+   * while `credentials_command` hangs, as it does if the same firewall cuts off its own server.
+   */
+  async #awaitKeys(): Promise<void> {
+    await this.liveness.call(() => this.#keys.get(), { deadlineMs: Infinity, graceMs: Infinity });
   }
 
   /**
@@ -317,7 +349,11 @@ export class S3Connection implements Disposable {
     return this.request("look up", key, (s3) => s3.headObject(object), options).catch(except(404));
   }
 
-  #failed(verb: Verb, key: string, e: Error): RequestError {
+  #failed(verb: Verb, key: string, failure: Error): RequestError {
+    // Report why the probe has failed, since that can be a matter of the proxy or the certificate.
+    const e = failure instanceof SilenceError && failure.cause instanceof Error
+      ? failure.cause
+      : failure;
     const secrets = this.#keys.secrets.sort((a, b) => b.length - a.length), reason = reasonOf(e);
     const skewMs = Date.parse(headersOf(e).date) - Date.now();
     const advice = adviceFor({
@@ -354,7 +390,8 @@ export class S3Connection implements Disposable {
 
   #connect(): S3 {
     const { settings } = this, { endpoint } = settings.s3;
-    const transport = new Transport(endpoint, this.#certificates(), this.retryLimits.deadlineMs);
+    const { deadlineMs } = this.retryLimits;
+    const transport = new Transport(endpoint, this.#certificates(), deadlineMs, this.liveness);
     return new S3({
       endpoint,
       region: regionOf(settings),
@@ -381,6 +418,7 @@ export class S3Connection implements Disposable {
   }
 
   [Symbol.dispose](): void {
+    this.liveness[Symbol.dispose]();
     this.#client?.destroy();
     this.#client = null;
     this.buffers[Symbol.dispose]();

@@ -49,6 +49,11 @@ export class KeyCache {
     return expiresAt <= this.around.serverTime() ? expiresAt : null;
   }
 
+  /** Whether there are no keys to sign with until a load succeeds. */
+  get areLacking(): boolean {
+    return this.#keys.length === 0 || (this.#isFailing && this.#valid === undefined);
+  }
+
   /**
    * Records that the server has refused the keys. Returns whether the next request will reload
    * them.

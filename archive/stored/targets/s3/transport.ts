@@ -5,13 +5,14 @@
  *
  * Invariants:
  * - Requests are addressed only to the configured endpoint, since no redirect is followed.
- * - Every wait for the server has a deadline.
+ * - Every wait for the server has a deadline, and ends when the server is found silent.
  * - The server's certificate is always verified.
  */
 
 import http from "node:http";
 import https from "node:https";
 import { Readable } from "node:stream";
+import type { Liveness } from "../../../base/liveness.ts";
 import { slowestMs } from "../../../base/slowest.ts";
 import { proxyVariableFor } from "./proxy.ts";
 
@@ -40,8 +41,9 @@ interface HttpReply {
 
 /** Extends the deadline of a request that a healthy server may take long to answer. */
 export interface LongWait {
-  /** Called each time a deadline passes. Returns whether to wait for one more deadline. */
-  goesOn(waitedMs: number): Promise<boolean>;
+  readonly deadlineMs: number;
+  /** How long the request goes on waiting while the server is silent, beyond its body's time. */
+  readonly graceMs: number;
   /**
    * Whether the extension also applies to the body. A server may send headers at once, and the
    * result much later.
@@ -51,16 +53,10 @@ export interface LongWait {
 
 /** The options of an SDK call, which the SDK passes on to `Transport.handle`. */
 export interface WaitOptions {
-  /**
-   * Never set. It exists because TypeScript rejects options that share no field with the SDK's own
-   * type.
-   */
-  readonly requestTimeout?: never;
+  /** Set only for a probe, which is sent although the server is silent, and ends by this signal. */
+  readonly abortSignal?: AbortSignal;
   readonly longWait?: LongWait;
 }
-
-/** The deadline of a request has passed. */
-export class SilenceError extends Error {}
 
 const mentions = (e: unknown, word: string): boolean =>
   e instanceof Error && (e.message.includes(word) || mentions(e.cause, word));
@@ -78,6 +74,7 @@ export class Transport {
     private readonly endpoint: string,
     private readonly caCerts: string[],
     private readonly deadlineMs: number,
+    private readonly liveness: Liveness,
   ) {
     this.#client = Deno.createHttpClient({ caCerts, http2: false });
     const tls = { rejectUnauthorized: true, ...caCerts.length > 0 && { ca: caCerts } };
@@ -86,38 +83,26 @@ export class Transport {
   }
 
   async handle({ method, path, query, headers, body }: SignedRequest, options: WaitOptions = {}) {
-    const ending = new AbortController(), began = performance.now(), { longWait } = options;
-    const inTime = <T>(wait: Promise<T>, ms: number, long?: LongWait): Promise<T> => {
-      const since = performance.now();
-      let isOver = false;
-      const expire = async () => {
-        const goesOn = await long?.goesOn(performance.now() - began);
-        if (isOver) return;
-        const seconds = Math.round((performance.now() - since) / 1000);
-        if (goesOn) timer = setTimeout(expire, this.deadlineMs);
-        else ending.abort(new SilenceError(`no reply for ${seconds} s`));
-      };
-      let timer = setTimeout(expire, ms);
-      return wait.catch((e) => Promise.reject(ending.signal.reason ?? e)).finally(() => {
-        isOver = true;
-        clearTimeout(timer);
+    const ending = new AbortController(), { longWait, abortSignal } = options;
+    const inTime = <T>(wait: () => Promise<T>, long: LongWait | undefined, bytes = 0) =>
+      abortSignal !== undefined ? wait() : this.liveness.call(wait, {
+        deadlineMs: long?.deadlineMs ?? this.deadlineMs + slowestMs(bytes),
+        graceMs: (long?.graceMs ?? 0) + slowestMs(bytes),
+        abort: (reason) => ending.abort(reason),
       });
-    };
     const search = Object.entries(query).map((pair) => pair.map(encodeURIComponent).join("="));
-    const sent = this.#send(
-      `${this.endpoint}${path}${search.length > 0 ? "?" : ""}${search.join("&")}`,
-      {
+    const send = () =>
+      this.#send(`${this.endpoint}${path}${search.length > 0 ? "?" : ""}${search.join("&")}`, {
         method,
         headers: { ...headers, "accept-encoding": "identity" },
         body: body ?? null,
-        signal: ending.signal,
-      },
-    );
-    const reply = await inTime(sent, this.deadlineMs + slowestMs(body?.length ?? 0), longWait);
+        signal: abortSignal ?? ending.signal,
+      });
+    const reply = await inTime(send, longWait, body?.length);
     const reader = reply.body?.getReader(), forBody = longWait?.coversBody ? longWait : undefined;
     const stream = new ReadableStream<Uint8Array>({
       pull: async (to) => {
-        const chunk = reader && (await inTime(reader.read(), this.deadlineMs, forBody)).value;
+        const chunk = reader && (await inTime(() => reader.read(), forBody)).value;
         if (chunk === undefined) to.close();
         else to.enqueue(chunk);
       },

@@ -160,7 +160,7 @@ export class Upload {
     await this.#write(async (s3) => {
       const command = new PutObjectCommand({ ...input, ...await this.#condition(s3) });
       command.middlewareStack.add(checksums, { step: "build" });
-      return s3.send(command, this.connection.longWait(s3, "send", Body.length));
+      return s3.send(command, this.connection.longWait("send", Body.length));
     });
   }
 
@@ -191,7 +191,7 @@ export class Upload {
       await this.#write(async (s3) => {
         const request = { ...input, ...await this.#condition(s3) };
         const { ETag, Key } = await s3
-          .completeMultipartUpload(request, connection.longWait(s3, "complete", source.size))
+          .completeMultipartUpload(request, connection.longWait("complete", source.size))
           .catch((e: Error) => {
             mayBeUnderWay ||= isUnanswered(e);
             throw e;
@@ -270,7 +270,7 @@ export class Upload {
     return await this.#write(async (s3) => {
       const command = new UploadPartCommand({ ...upload, PartNumber, Body });
       command.middlewareStack.add(checksums, { step: "build" });
-      return (await s3.send(command, this.connection.longWait(s3, "send", Body.length))).ETag;
+      return (await s3.send(command, this.connection.longWait("send", Body.length))).ETag;
     });
   }
 }

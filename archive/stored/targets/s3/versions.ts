@@ -109,7 +109,7 @@ export class Versions {
     for (;;) {
       const input = { Bucket, Prefix: prefix + wanted, KeyMarker, VersionIdMarker };
       const page = await connection.request("list the versions of", wanted, async (s3) => {
-        const page = await s3.listObjectVersions(input, connection.longWait(s3, "list"));
+        const page = await s3.listObjectVersions(input, connection.longWait("list"));
         const next = page.NextKeyMarker;
         const goesOn = next && (next !== KeyMarker || page.NextVersionIdMarker !== VersionIdMarker);
         if (page.IsTruncated === false || goesOn) return page;

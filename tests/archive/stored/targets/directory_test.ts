@@ -146,7 +146,7 @@ testUnless(
 );
 
 testUnless(whyNoExt4(), "a filesystem that hangs under a draft holds up one write", async () => {
-  using at = place(EXT4), target = new DirectoryTarget("t", at.root, 3000);
+  using at = place(EXT4), target = new DirectoryTarget("t", at.root, { deadlineMs: 3000 });
   await target.prepare();
   const draft = (await target.beginDraft(0))!;
   at.sh("fsfreeze -f m");
@@ -172,7 +172,7 @@ testUnless(whyNoExt4(), "an uncached read sees the medium", async () => {
 });
 
 testUnless(whyNoExt4(), "a filesystem that hangs in a transfer is reported", async () => {
-  using at = place(EXT4), target = new DirectoryTarget("t", at.root, 3000);
+  using at = place(EXT4), target = new DirectoryTarget("t", at.root, { deadlineMs: 3000 });
   await new DirectoryTarget("t", at.root).prepare();
   const read = () => Promise.resolve(void at.sh("fsfreeze -f m"));
   try {

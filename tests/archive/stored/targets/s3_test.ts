@@ -530,7 +530,8 @@ Deno.test("TLS with a site's own CA", async () => {
   assert.equal(server.ops.length, before);
   await trusting.store("b", megabytes);
   const upload = `import { Transport } from "${TRANSPORT}";
-    const transport = new Transport("${server.endpoint}", [], 60_000), body = new Uint8Array(2 << 20);
+    const transport = new Transport("${server.endpoint}", [], 60_000, { call: (send) => send() });
+    const body = new Uint8Array(2 << 20);
     await transport.handle({ method: "PUT", path: "/c", query: {}, headers: {}, body });
     Deno.exit(0);`;
   const env = { DENO_CERT: `${cwd}/ca` };

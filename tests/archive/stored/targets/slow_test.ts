@@ -113,12 +113,13 @@ benchTest("a server that dies in a completion is given up", async (b) => {
   const target = b.target({}, SHORT_MS), end = Promise.withResolvers<Response>();
   let looks = 0;
   b.server.fault = ({ op, key }) => {
-    if (key === "probe-alive") return looks++, new Response(null, { status: 502 });
-    if (op !== "complete") return;
-    return looks === 0 ? end.promise : refusal(403, "AccessDenied");
+    if (op === "complete") return end.promise;
+    if (key !== "probe-alive" || b.count("complete") === 0) return;
+    return looks++, new Response(null, { status: 502 });
   };
-  await assert.rejects(target.store("a", sourceOf(TWO_PARTS)), /AccessDenied/);
-  assert.deepEqual([looks, b.count("complete")], [6, 2]);
+  await assert.rejects(target.store("a", sourceOf(TWO_PARTS)), /HTTP 502/);
+  // Two probes find the server silent, and the completion outlasts several more.
+  assert.deepEqual([looks > 5, b.count("complete")], [true, 1]);
   end.resolve(new Response());
 });
 
@@ -149,7 +150,8 @@ benchTest("a read over a line that breaks again and again comes to its end", asy
 });
 
 benchTest("a directory may take the time of a file's bytes to sync it", async (b) => {
-  const target = new DirectoryTarget("t", b.dir, SHORT_MS), { sync } = DiskFile.prototype;
+  const target = new DirectoryTarget("t", b.dir, { deadlineMs: SHORT_MS }),
+    { sync } = DiskFile.prototype;
   await new DirectoryTarget("t", b.dir).prepare();
   const bytes = LARGE.subarray(0, 1 << 20), draft = (await target.beginDraft(0))!;
   await draft.write(bytes, 0);

@@ -7,6 +7,7 @@ import { forgetImports } from "../../../../archive/transfer/import/import.ts";
 import { reclaim } from "../../../../archive/upkeep/reclaim/reclaim.ts";
 import { restore } from "../../../../archive/transfer/restore/restore.ts";
 import { DirectoryReader } from "../../../../archive/stored/sources/directory.ts";
+import { SourceCalls } from "../../../../archive/stored/sources/calls.ts";
 import { originOf } from "../../../../archive/stored/state/origin.ts";
 import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { IMPORTED } from "../../../../archive/stored/state/queues.ts";
@@ -400,9 +401,10 @@ Deno.test("a source that hangs is given up in time, and asked again when it has 
     if (name === "pread" && ++calls > 0) await answer.promise;
     return await callHere(name, args);
   };
+  const sourceCalls = new SourceCalls({ calls: hanging, deadlineMs: 20 });
   const into = new Uint8Array(4),
     read = async () => {
-      await using reader = new DirectoryReader(address, { calls: hanging, deadlineMs: 20 });
+      await using reader = new DirectoryReader(address, sourceCalls);
       await using file = await reader.open(origin);
       await file.read(into, 0);
     };
