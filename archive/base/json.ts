@@ -1,16 +1,20 @@
-/** Parses stored JSON that may be damaged, and validates field types that several formats use. */
+/** Parses stored JSON that may be damaged, and has the schemas of fields that several formats use. */
 
-export const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && n as number >= 0;
-export const isText = (s: unknown): s is string => typeof s === "string";
-export const isId = (s: unknown): boolean => isText(s) && /^[0-9a-f]{16}$/.test(s);
-export const isListOf = <T>(list: readonly T[], isSound: (item: T) => boolean): boolean =>
-  Array.isArray(list) && list.every((item) => item !== null && isSound(item));
+import * as v from "valibot";
 
-/** Returns the parsed value, or null if `text` is not JSON or fails `isSound`. */
-export function parseJson<T>(text: string, isSound: (value: T) => boolean): T | null {
+export const COUNT = v.pipe(v.number(), v.safeInteger(), v.minValue(0));
+export const ID = v.pipe(v.string(), v.regex(/^[0-9a-f]{16}$/));
+/** Accepts every object, for a caller that checks the fields itself or can trust them. */
+export const ANY_OBJECT = v.object({});
+
+/**
+ * Returns the parsed value, or null if `text` is not JSON or does not fit `schema`. The value keeps
+ * the fields that the schema does not name, since a newer version may have added them.
+ */
+export function parseJson<T>(text: string, schema: v.GenericSchema): T | null {
   try {
     const value = JSON.parse(text);
-    return value !== null && isSound(value) ? value : null;
+    return v.is(schema, value) ? value as T : null;
   } catch (e) {
     if (e instanceof SyntaxError) return null;
     throw e;

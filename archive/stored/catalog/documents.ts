@@ -5,12 +5,13 @@
  * only the changes since its `previous` point.
  */
 
+import * as v from "valibot";
 import { EFBIG } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { SettingError } from "../../base/errors.ts";
 import { ENCODED_LABEL } from "../../base/format.ts";
 import type { Target } from "../../base/target.ts";
-import { isCount, isId, isListOf, isText } from "../../base/json.ts";
+import { COUNT, ID } from "../../base/json.ts";
 import { MAX_OBJECT_BYTES, type Segment, Series } from "./objects.ts";
 
 export interface Owner {
@@ -84,27 +85,34 @@ export const segmentKey = (point: string, nr: number): string =>
 export const isSegmentKey = (key: string): boolean =>
   /^catalog\/segments\/[0-9a-f]{2}\/[0-9a-f]{16}\.\d+(\.\d+)?\.zst$/.test(key);
 
-const isSegment = ({ key, length, sha256 }: Segment): boolean =>
-  isText(key) && /^catalog\/segments\/[0-9a-f]{2}\/[0-9a-f]{16}\.\d+\.zst$/.test(key) &&
-  isCount(length) && length <= MAX_OBJECT_BYTES && isText(sha256);
+const SEGMENT = v.object({
+  key: v.pipe(v.string(), v.regex(/^catalog\/segments\/[0-9a-f]{2}\/[0-9a-f]{16}\.\d+\.zst$/)),
+  length: v.pipe(COUNT, v.maxValue(MAX_OBJECT_BYTES)),
+  sha256: v.string(),
+});
+const OWNER = { archive: ID, volume: ID, era: COUNT };
 
-const isOwner = (o: Owner): boolean => isId(o.archive) && isId(o.volume) && isCount(o.era);
-
-export const isHead = (h: PointHead): boolean =>
-  isOwner(h) && isId(h.id) && isCount(h.seq) && isCount(h.serial) && isCount(h.time) &&
-  (h.previous === null ||
-    isCount(h.previous?.nr) && isId(h.previous.id)) &&
-  typeof h.partial === "boolean" && typeof h.census === "boolean" &&
-  isListOf(h.targets, (pair) => Array.isArray(pair) && isText(pair[0]) && isId(pair[1])) &&
-  isListOf(h.records, isSegment) && isListOf(h.inodes, isSegment) &&
-  (h.deleted === undefined || isCount(h.deleted) && (h.census || h.deleted <= h.inodes.length)) &&
-  (h.merged === undefined || isCount(h.merged?.upTo));
-
-export const LABELS = new Series<Label>(
-  "labels/",
-  (label) => isOwner(label) && isId(label.target) && isId(label.claim),
+export const POINT_HEAD = v.pipe(
+  v.object({
+    ...OWNER,
+    id: ID,
+    seq: COUNT,
+    serial: COUNT,
+    time: COUNT,
+    previous: v.nullable(v.object({ nr: COUNT, id: ID })),
+    partial: v.boolean(),
+    targets: v.array(v.tuple([v.string(), ID])),
+    records: v.array(SEGMENT),
+    census: v.boolean(),
+    inodes: v.array(SEGMENT),
+    deleted: v.optional(COUNT),
+    merged: v.optional(v.object({ upTo: COUNT })),
+  }),
+  v.check(({ census, deleted = 0, inodes }) => census || deleted <= inodes.length),
 );
-export const POINTS = new Series<PointHead>("catalog/points/", isHead);
+
+export const LABELS = new Series<Label>("labels/", v.object({ ...OWNER, target: ID, claim: ID }));
+export const POINTS = new Series<PointHead>("catalog/points/", POINT_HEAD);
 
 export interface Labelling {
   /** The number of the newest label, or 0 if the target has none. */

@@ -8,16 +8,18 @@
  */
 
 import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import * as v from "valibot";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { DamageError, isTargetFailure, NotUnderstoodError } from "../../base/errors.ts";
 import { NEWEST_FORMAT } from "../../base/format.ts";
-import { isCount, parseJson } from "../../base/json.ts";
+import { COUNT, parseJson } from "../../base/json.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { sourceOf, type Target } from "../../base/target.ts";
 
 /** The size limit for a document or segment, both as stored and after decompression. */
 export const MAX_OBJECT_BYTES = 256 << 20;
 const CHECKSUM_LINE_BYTES = 65;
+const VERSIONED = v.object({ format: COUNT });
 
 export interface Segment {
   readonly key: string;
@@ -81,19 +83,19 @@ export function encodeDocument(fields: object): Uint8Array {
 export async function readDocument<T>(
   target: Target,
   key: string,
-  isSound: (value: T) => boolean,
+  schema: v.GenericSchema,
 ): Promise<T> {
   const bytes = await readObject(target, key, MAX_OBJECT_BYTES);
   const line = bytes.subarray(0, -CHECKSUM_LINE_BYTES);
   if (textOfBytes(bytes.subarray(line.length)) !== `${sha256Of(line)}\n`) {
     throw damage(target, key, "has a wrong checksum");
   }
-  const value = parseJson<T & { format: number }>(textOfBytes(line), (v) => isCount(v.format));
+  const value = parseJson<T & { format: number }>(textOfBytes(line), VERSIONED);
   if (value !== null && value.format > NEWEST_FORMAT) {
     const what = `${key} has format ${value.format}: it needs a newer scoutfs`;
     throw new NotUnderstoodError(`target ${target.name}: ${what}`);
   }
-  if (value === null || !isSound(value)) throw damage(target, key, "is damaged");
+  if (value === null || !v.is(schema, value)) throw damage(target, key, "is damaged");
   return value;
 }
 
@@ -148,7 +150,7 @@ export async function readSegment(target: Target, segment: Segment): Promise<Uin
 
 /** A folder of documents, such as the labels, that are numbered from 1 on each target. */
 export class Series<T> {
-  constructor(readonly folder: string, private readonly isSound: (value: T) => boolean) {}
+  constructor(readonly folder: string, private readonly schema: v.GenericSchema) {}
 
   key(nr: number): string {
     return `${this.folder}${`${nr}`.padStart(10, "0")}`;
@@ -167,7 +169,7 @@ export class Series<T> {
   }
 
   read(target: Target, nr: number): Promise<T> {
-    return readDocument(target, this.key(nr), this.isSound);
+    return readDocument(target, this.key(nr), this.schema);
   }
 
   /** Reads a document, or returns null if it is damaged or missing. */

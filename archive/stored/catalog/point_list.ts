@@ -16,7 +16,7 @@ import { isTargetFailure, TargetError } from "../../base/errors.ts";
 import { inFlight } from "../../base/in_flight.ts";
 import { requireMemory } from "../../base/memory.ts";
 import type { Target } from "../../base/target.ts";
-import { isHead, type PointHead, POINTS } from "./documents.ts";
+import { POINT_HEAD, type PointHead, POINTS } from "./documents.ts";
 import { type Gap, gapsIn } from "./gaps.ts";
 import { isLost, readDocument } from "./objects.ts";
 
@@ -98,7 +98,7 @@ export function nextSlot(
 }
 
 export const readHead = (target: Target, key: string): Promise<PointHead> =>
-  readDocument(target, key, isHead);
+  readDocument(target, key, POINT_HEAD);
 
 export function supersedes(base: ListedPoint | null, other: ListedPoint | Unreadable): boolean {
   if (base === null) return false;

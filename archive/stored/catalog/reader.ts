@@ -14,7 +14,7 @@ import type { Target } from "../../base/target.ts";
 import type { PointHead } from "./documents.ts";
 import { InodeSet } from "./inode_set.ts";
 import { isLost, readCompressed, readSegment, type Segment } from "./objects.ts";
-import { type InodeRecord, isRecord } from "./record.ts";
+import { INODE_RECORD, type InodeRecord } from "./record.ts";
 import type { ListedPoint, PointList } from "./point_list.ts";
 
 export interface RecordLine {
@@ -54,7 +54,7 @@ export function* linesIn(
   if (texts.length > 1 && texts.at(-1) === "") texts.pop();
   let damage: DamageError | undefined;
   for (const text of texts) {
-    const record = parseJson(text, isRecord);
+    const record = parseJson<InodeRecord>(text, INODE_RECORD);
     if (record !== null) yield { text, record };
     else onDamage(damage ??= new DamageError(`${name} has a damaged record`));
   }

@@ -4,11 +4,12 @@
  * read from a target.
  */
 
+import * as v from "valibot";
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import * as linux from "../../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import type { InodeInfo, Time } from "../../../fs/live/volume.ts";
-import { isCount, isListOf, isText } from "../../base/json.ts";
+import { COUNT } from "../../base/json.ts";
 
 export type StoredTime = readonly [sec: number, nsec: number];
 
@@ -73,22 +74,39 @@ export function inodeRecord(info: InodeInfo): InodeRecord {
  * Whether `name` is a safe path component: not empty, `.` or `..`, and without a slash or NUL. It
  * must also be the canonical text for its bytes, so that two different texts cannot name one file.
  */
-export const isName = (name: unknown): boolean =>
-  isText(name) && name !== "" && name !== "." && name !== ".." && !name.includes("/") &&
-  !name.includes("\0") && (name.isWellFormed() || textOfBytes(bytesOfText(name)) === name);
+export const isName = (name: string): boolean =>
+  name !== "" && name !== "." && name !== ".." && !name.includes("/") && !name.includes("\0") &&
+  (name.isWellFormed() || textOfBytes(bytesOfText(name)) === name);
 
-const isBelow = (n: number, limit: number): boolean => isCount(n) && n < limit;
-const isU64 = (s: unknown): boolean =>
-  isText(s) && /^(0|[1-9]\d{0,19})$/.test(s) && (s.length < 20 || BigInt(s) < 2n ** 64n);
-const isPair = (pair: unknown): boolean => Array.isArray(pair) && pair.length === 2;
-const isTime = (t: StoredTime): boolean =>
-  isPair(t) && Number.isInteger(t[0]) && Math.abs(t[0]) <= 2 ** 64 && isBelow(t[1], 2 ** 32);
+export const NAME = v.pipe(v.string(), v.check(isName));
+const U32 = v.pipe(COUNT, v.ltValue(2 ** 32));
+const U64 = v.pipe(
+  v.string(),
+  v.check((s) => /^(0|[1-9]\d{0,19})$/.test(s) && (s.length < 20 || BigInt(s) < 2n ** 64n)),
+);
+const SECONDS = v.pipe(v.number(), v.integer(), v.minValue(-(2 ** 64)), v.maxValue(2 ** 64));
+const TIME = v.strictTuple([SECONDS, U32]);
 
-export const isRecord = (r: InodeRecord): boolean =>
-  isCount(r.ino) && isBelow(r.mode, 2 ** 16) && TYPES.includes(r.mode & S_IFMT) &&
-  isBelow(r.uid, 2 ** 32) && isBelow(r.gid, 2 ** 32) && Number.isInteger(r.size) && r.size >= 0 &&
-  isU64(r.version) && [r.atime, r.mtime, r.ctime, r.crtime].every(isTime) &&
-  isListOf(r.links, (link) => isPair(link) && isCount(link[0]) && isName(link[1])) &&
-  isListOf(r.xattrs, (pair) => isPair(pair) && pair.every(isText)) &&
-  isCount(r.rdev ?? 0) && isU64(r.project ?? "0") && (r.retention ?? true) === true &&
-  ((r.mode & S_IFMT) === S_IFLNK ? isText(r.target) : r.target === undefined);
+export const INODE_RECORD = v.pipe(
+  v.object({
+    ino: COUNT,
+    mode: v.pipe(COUNT, v.check((mode) => mode < 2 ** 16 && TYPES.includes(mode & S_IFMT))),
+    uid: U32,
+    gid: U32,
+    size: v.pipe(v.number(), v.integer(), v.minValue(0)),
+    version: U64,
+    atime: TIME,
+    mtime: TIME,
+    ctime: TIME,
+    crtime: TIME,
+    links: v.array(v.strictTuple([COUNT, NAME])),
+    xattrs: v.array(v.strictTuple([v.string(), v.string()])),
+    rdev: v.nullish(COUNT),
+    project: v.nullish(U64),
+    retention: v.nullish(v.literal(true)),
+    target: v.optional(v.string()),
+  }),
+  v.check(({ mode, target }) => ((mode & S_IFMT) === S_IFLNK) === (target !== undefined)),
+);
+
+export const isRecord = (record: InodeRecord): boolean => v.is(INODE_RECORD, record);

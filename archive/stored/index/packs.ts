@@ -9,10 +9,11 @@
  * stamps name, its manifest is read and the loose entries are stored (loose_entries.ts).
  */
 
+import * as v from "valibot";
 import { NotUnderstoodError } from "../../base/errors.ts";
-import { isCount, isId, isListOf, isText } from "../../base/json.ts";
+import { COUNT, ID } from "../../base/json.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
-import { isSoundEdition, spaceOf, stemOf } from "../pack/editions.ts";
+import { spaceOf, stemOf } from "../pack/editions.ts";
 import { packOfKey, type Piece } from "../pack/manifest.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { type Copy, type PackFacts, type PackRecord, recordOf } from "../state/pack_records.ts";
@@ -90,14 +91,21 @@ const MOST_RECENT_PACKS = 16;
  */
 export type RecentGaps = Map<string, readonly NumberRange[]>;
 
-const isPackRecord = (r: PackRecord): boolean =>
-  isId(r.id) && isCount(r.size) && isText(r.seal) && isListOf(r.targets, isText) &&
-  isSoundEdition(r) &&
-  r.copies.entries().every(([target, copy]) =>
-    isId(target) && isText(copy?.key) && packOfKey(copy.key) === r.id &&
-    copy.key.startsWith(`packs/${r.id.slice(0, 2)}/`) && isCount(copy.at) &&
-    isCount(copy.stored ?? 0)
-  );
+const PACK_RECORD = v.pipe(
+  v.object({
+    id: ID,
+    size: COUNT,
+    seal: v.string(),
+    targets: v.array(v.string()),
+    repacked: v.optional(v.object({ origin: ID, edition: COUNT })),
+    copies: v.map(ID, v.object({ key: v.string(), at: COUNT, stored: v.nullish(COUNT) })),
+  }),
+  v.check(({ id, copies }) =>
+    copies.values().every(({ key }) =>
+      packOfKey(key) === id && key.startsWith(`packs/${id.slice(0, 2)}/`)
+    )
+  ),
+);
 
 /**
  * Extracts a pack's record from an inode record. Returns null if the inode is not a pack's record,
@@ -109,7 +117,7 @@ export function packRecordIn({ ino, size, xattrs }: InodeRecord): PackRecord | n
     const record = size === 0 && xattrs.length > 0
       ? recordOf({ ino, xattrs: new Map(xattrs) })
       : null;
-    return record !== null && isPackRecord(record) ? record : null;
+    return record !== null && v.is(PACK_RECORD, record) ? record : null;
   } catch (e) {
     if (e instanceof NotUnderstoodError) return null;
     throw e;

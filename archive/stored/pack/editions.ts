@@ -7,7 +7,6 @@
  */
 
 import type { Random } from "../../../fs/io/env.ts";
-import { isCount, isId } from "../../base/json.ts";
 import type { Extent, PackHead, Piece } from "./manifest.ts";
 import { paddingOf } from "./tar.ts";
 
@@ -40,9 +39,6 @@ export function nextEditionId(pack: string, random: Random): string {
   const tail = parseInt(pack.slice(STEM_DIGITS), 16) + 1 + random.below(MAX_TAIL_STEP);
   return stemOf(pack) + (tail % TAILS).toString(16).padStart(16 - STEM_DIGITS, "0");
 }
-
-export const isSoundEdition = ({ repacked }: Pick<PackHead, "repacked">): boolean =>
-  repacked === undefined || isId(repacked?.origin) && isCount(repacked.edition);
 
 export const latestFirst = (a: Edition, b: Edition): number =>
   (b.repacked?.edition ?? 0) - (a.repacked?.edition ?? 0) || (a.id < b.id ? 1 : -1);

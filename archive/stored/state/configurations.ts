@@ -3,9 +3,10 @@
  * rules, targets and intervals. Each change adds a document, and none is ever removed.
  */
 
+import * as v from "valibot";
 import { bytesOfText } from "../../../format/text.ts";
 import { unreadable } from "../../base/first_readable.ts";
-import { isCount, isText } from "../../base/json.ts";
+import { COUNT } from "../../base/json.ts";
 import { Series } from "../catalog/objects.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import type { Archive } from "./home.ts";
@@ -19,7 +20,7 @@ export interface StoredConfiguration {
 
 export const CONFIGURATIONS = new Series<StoredConfiguration>(
   "catalog/configurations/",
-  ({ time, text }) => isCount(time) && isText(text),
+  v.object({ time: COUNT, text: v.string() }),
 );
 
 async function storeOn(archive: Archive, name: string, text: string): Promise<void> {

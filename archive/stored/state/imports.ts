@@ -3,11 +3,12 @@
  * under retention. Also reads the volume's totals that show how far an import has been copied.
  */
 
+import * as v from "valibot";
 import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
 import type { NotChecked, SourceListing } from "../../base/import_source.ts";
-import { isCount, isText, parseJson } from "../../base/json.ts";
+import { ANY_OBJECT, COUNT, parseJson } from "../../base/json.ts";
 import type { Amount } from "../../base/monitor.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { bytesOfText } from "../../../format/text.ts";
@@ -95,15 +96,21 @@ const FOLDER = "imports", RECORD = `${PREFIX}import`;
 export const importNumber = ({ key }: Pick<SourceListing, "key">, others: number): number =>
   parseInt(sha256Of(bytesOfText(others === 0 ? key : `${key}\0${others}`)).slice(0, 12), 16);
 
-const isRecord = (r: ImportRecord): boolean =>
-  [r.nr, r.ended ?? 0, r.problems].every(isCount) && [r.name, r.scope, r.to].every(isText) &&
-  r.address instanceof Object;
+const IMPORT_RECORD = v.object({
+  nr: COUNT,
+  name: v.string(),
+  address: ANY_OBJECT,
+  scope: v.string(),
+  to: v.string(),
+  ended: v.nullish(COUNT),
+  problems: COUNT,
+});
 
 /**
  * Parses an import's record. Returns null for a file that a crash has left without its attribute.
  */
 function recordOf({ xattrs, links }: InodeInfo): ImportRecord | null {
-  const text = xattrs.get(RECORD), record = parseJson<ImportRecord>(text ?? "null", isRecord);
+  const text = xattrs.get(RECORD), record = parseJson<ImportRecord>(text ?? "null", IMPORT_RECORD);
   if (text === undefined || record !== null) return record;
   throw new FsError(EIO, `the record of import ${links[0]?.name} cannot be understood`);
 }

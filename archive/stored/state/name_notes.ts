@@ -10,12 +10,13 @@
  * - No release and no removal depends on the notes.
  */
 
+import * as v from "valibot";
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import type { FsError } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Position, Volume } from "../../../fs/live/volume.ts";
-import { isCount, isListOf, parseJson } from "../../base/json.ts";
-import { isName } from "../catalog/record.ts";
+import { COUNT, parseJson } from "../../base/json.ts";
+import { NAME } from "../catalog/record.ts";
 import { describeReadable } from "./inodes.ts";
 import { NAMED } from "./queues.ts";
 
@@ -41,11 +42,10 @@ const NOTES = `${LOCAL_PREFIX}names`;
 const MAX_BYTES = 32 << 10;
 const DIRECTORIES_AT_ONCE = 32;
 
-const isNote = ({ name, ino, since }: NameNote): boolean =>
-  isName(name) && isCount(ino ?? 0) && isCount(since);
+const NOTE_LIST = v.array(v.object({ name: NAME, ino: v.nullish(COUNT), since: COUNT }));
 
 export const notesOf = ({ xattrs }: Pick<InodeInfo, "xattrs">): NameNote[] =>
-  parseJson<NameNote[]>(xattrs.get(NOTES) ?? "[]", (all) => isListOf(all, isNote)) ?? [];
+  parseJson<NameNote[]>(xattrs.get(NOTES) ?? "[]", NOTE_LIST) ?? [];
 
 /**
  * Ranks a note, to decide which notes are dropped if they exceed `MAX_BYTES`. Names that have

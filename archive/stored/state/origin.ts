@@ -10,10 +10,11 @@
  *   version has no stamp.
  */
 
+import * as v from "valibot";
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import type { SourceLocation } from "../../base/import_source.ts";
-import { isCount, isText, parseJson } from "../../base/json.ts";
+import { ANY_OBJECT, COUNT, parseJson } from "../../base/json.ts";
 import { PREFIX } from "./home.ts";
 import { IMPORTED } from "./queues.ts";
 import { stampForStaging } from "./stamp.ts";
@@ -93,7 +94,7 @@ export function noRuleTagOf(info: InodeInfo): string | null {
 export function overwrittenAttributes(info: InodeInfo): (readonly [string, string])[] {
   const nr = importOf(info);
   if (nr === null) return [];
-  const baseline = parseJson<{ version?: string }>(info.xattrs.get(BASELINE) ?? "null", () => true);
+  const baseline = parseJson<{ version?: string }>(info.xattrs.get(BASELINE) ?? "null", ANY_OBJECT);
   const isAsImported = (baseline?.version ?? `${IMPORTED_VERSION}`) === `${info.dataVersion}`;
   return isAsImported ? [] : [[overwrittenTag(nr), `${info.ino}`]];
 }
@@ -109,9 +110,15 @@ export const originAttributes = (origin: Origin): (readonly [string, string])[] 
 export const originNames = (names: readonly string[]): string[] =>
   names.filter((name) => name === ORIGIN || name.startsWith(TAG) || name.startsWith(NO_RULE_TAG));
 
-const isOrigin = (o: Origin): boolean =>
-  [o.import, o.size, o.at ?? 0, o.member ?? 0].every(isCount) &&
-  [o.path, o.identity, ...Object.values(o.checksums ?? {})].every(isText);
+const ORIGIN_RECORD = v.object({
+  import: COUNT,
+  path: v.string(),
+  identity: v.string(),
+  size: COUNT,
+  at: v.nullish(COUNT),
+  member: v.nullish(COUNT),
+  checksums: v.nullish(v.record(v.string(), v.string())),
+});
 
 /**
  * Returns the file's origin, or null unless the file has offline data that only its source holds.
@@ -120,7 +127,8 @@ export function originOf(info: InodeInfo): Origin | null {
   const text = info.xattrs.get(ORIGIN);
   if (text === undefined || info.offlineBlocks === 0) return null;
   if (info.dataVersion !== IMPORTED_VERSION || stampForStaging(info) !== null) return null;
-  return parseJson<Origin>(text, (origin) => isOrigin(origin) && origin.size === info.size);
+  const origin = parseJson<Origin>(text, ORIGIN_RECORD);
+  return origin?.size === info.size ? origin : null;
 }
 
 /** Whether the file is queued to be copied from its import's source (copy/imported.ts). */

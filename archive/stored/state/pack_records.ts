@@ -15,7 +15,7 @@ import { errnoOf, FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeChange, InodeInfo, Volume } from "../../../fs/live/volume.ts";
 import { NotUnderstoodError } from "../../base/errors.ts";
-import { parseJson } from "../../base/json.ts";
+import { ANY_OBJECT, parseJson } from "../../base/json.ts";
 import type { PackHead } from "../pack/manifest.ts";
 import { ensureRecordFile, type Home, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeAll, changeOne, describePresent, ensure } from "./inodes.ts";
@@ -75,7 +75,7 @@ const UNREAD = `${PREFIX}unread.`;
 const QUEUED = INCOMPLETE.entry(0);
 
 function parsed<T>(ino: number, text: string): T {
-  const value = parseJson<T>(text, (value) => typeof value === "object");
+  const value = parseJson<T>(text, ANY_OBJECT);
   if (value !== null) return value;
   const what = `the record of a pack (inode ${ino}) cannot be understood`;
   throw new NotUnderstoodError(`${what}: it needs a newer scoutfs, or is damaged`);

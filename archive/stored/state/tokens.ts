@@ -7,6 +7,7 @@
  */
 
 import { timingSafeEqual } from "node:crypto";
+import * as v from "valibot";
 import { ENOENT } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
 import { bytesOfText } from "../../../format/text.ts";
@@ -14,7 +15,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
-import { isCount, isId, isText, parseJson } from "../../base/json.ts";
+import { COUNT, ID, parseJson } from "../../base/json.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeOne, describePresent, ensure } from "./inodes.ts";
@@ -39,12 +40,17 @@ export interface TokenRecord extends TokenUser {
   readonly sha256: string;
 }
 
-const isSound = ({ id, uid, user, createdAt, expiresAt, sha256 }: TokenRecord): boolean =>
-  isId(id) && [uid, createdAt, expiresAt].every(isCount) && isText(user ?? "") &&
-  /^[0-9a-f]{64}$/.test(sha256);
+const TOKEN_RECORD = v.object({
+  id: ID,
+  uid: COUNT,
+  user: v.nullish(v.string()),
+  createdAt: COUNT,
+  expiresAt: COUNT,
+  sha256: v.pipe(v.string(), v.regex(/^[0-9a-f]{64}$/)),
+});
 
 const recordOf = ({ xattrs }: InodeInfo): TokenRecord | null =>
-  parseJson(xattrs.get(ATTRIBUTE) ?? "", isSound);
+  parseJson(xattrs.get(ATTRIBUTE) ?? "", TOKEN_RECORD);
 
 const folderOf = ({ volume, home }: Archive): Promise<number | null> =>
   volume.lookup({ parent: home.ino, name: FOLDER });
@@ -77,12 +83,12 @@ export async function createToken(archive: Archive, { uid, user }: TokenUser, la
 }
 
 export async function revokeToken(archive: Archive, id: string): Promise<void> {
-  const { volume } = archive, parent = isId(id) ? await folderOf(archive) : null;
+  const { volume } = archive, isId = v.is(ID, id), parent = isId ? await folderOf(archive) : null;
   if (
     parent === null || await volume.remove({ parent, name: id }).catch(nullFor(ENOENT)) === null
   ) {
     // The caller may have passed a whole token instead of an id, and that must not reach a log.
-    throw new FsError(ENOENT, `there is no token ${isId(id) ? id : "with this id"}`);
+    throw new FsError(ENOENT, `there is no token ${isId ? id : "with this id"}`);
   }
   await volume.sync();
 }

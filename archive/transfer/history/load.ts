@@ -10,10 +10,11 @@
  *   can lead to the removal of packs.
  */
 
+import * as v from "valibot";
 import type { FsError } from "../../../fs/io/errors.ts";
 import { DamageError, rethrowIfFatal, SpoolError, TargetError } from "../../base/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
-import { isId } from "../../base/json.ts";
+import { ID } from "../../base/json.ts";
 import { BASES, slotsIn } from "../../stored/catalog/point_list.ts";
 import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
 import { IndexError } from "../../base/database.ts";
@@ -109,7 +110,7 @@ async function isOwnNewest(archive: Archive, newest: Point | undefined) {
 async function unrecordedCandidates({ volume, home }: Archive): Promise<string[]> {
   const queued = (await Array.fromAsync(newPacks(volume))).flat();
   const marked = await new DeletionMarks({ volume, home }).list("condemned");
-  return [...queued, ...marked].map(({ id }) => id).filter(isId);
+  return [...queued, ...marked].map(({ id }) => id).filter((id) => v.is(ID, id));
 }
 
 /**

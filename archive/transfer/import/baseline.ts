@@ -8,11 +8,12 @@
  * own names, which it may replace or delete.
  */
 
+import * as v from "valibot";
 import { S_IFMT } from "../../../format/linux.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import type { SourceEntry } from "../../base/import_source.ts";
-import { parseJson } from "../../base/json.ts";
+import { ANY_OBJECT, parseJson } from "../../base/json.ts";
 import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
 import { sha256Of } from "../../stored/pack/manifest.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
@@ -128,9 +129,9 @@ export const isStoredOn = ({ xattrs }: InodeInfo, baseline: ImportBaseline): boo
 
 /** Returns the inode's baseline if it belongs to the import `nr`, whatever the inode's name. */
 export const storedBaseline = ({ xattrs }: InodeInfo, nr: number): ImportBaseline | null =>
-  parseJson<ImportBaseline>(
+  parseJson(
     xattrs.get(BASELINE) ?? "null",
-    (b) => b.import === nr && Array.isArray(b.names),
+    v.object({ import: v.literal(nr), names: v.instance(Array) }),
   );
 
 /**
@@ -161,7 +162,7 @@ export const renewed = (
  * since.
  */
 export function isAsImported(info: InodeInfo, path: string): boolean {
-  const nr = parseJson<ImportBaseline>(info.xattrs.get(BASELINE) ?? "null", () => true)?.import;
+  const nr = parseJson<ImportBaseline>(info.xattrs.get(BASELINE) ?? "null", ANY_OBJECT)?.import;
   const base = nr === undefined ? null : baselineAt(info, nr, path);
   return base !== null && changesOf(base, info, base).contents === "none";
 }

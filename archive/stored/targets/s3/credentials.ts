@@ -9,7 +9,7 @@
  */
 
 import { Buffer } from "node:buffer";
-import { parseJson } from "../../../base/json.ts";
+import { ANY_OBJECT, parseJson } from "../../../base/json.ts";
 import { decodeText } from "../../../base/policy/document.ts";
 import type { S3Settings } from "../../../base/policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
@@ -89,7 +89,7 @@ function sectionOf(whole: string): string {
 }
 
 function fieldsOf(whole: string): FieldLookup {
-  const json = parseJson<object>(whole, (value) => value instanceof Object);
+  const json = parseJson<object>(whole, ANY_OBJECT);
   return json === null ? textFields(sectionOf(whole)) : jsonFields(json);
 }
 

@@ -4,10 +4,11 @@
  * form one tar archive.
  */
 
+import * as v from "valibot";
 import { EOPNOTSUPP } from "../../../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../../../format/text.ts";
 import type { Hasher, Hashers } from "../../../base/hasher.ts";
-import { isCount, isId, isText, parseJson } from "../../../base/json.ts";
+import { COUNT, ID, parseJson } from "../../../base/json.ts";
 import { sha256Of } from "../../pack/manifest.ts";
 import { headerOf, TAR_BLOCK } from "../../pack/tar.ts";
 import { isKey } from "../../../base/keys.ts";
@@ -20,7 +21,8 @@ export const HEAD_BYTES = 4 * TAR_BLOCK;
 export const TRAILER_BYTES = 64;
 export const FOLDER = ".archive/tape/";
 
-export const isBarcode = (text: unknown): boolean => isText(text) && /^[\w-]{1,32}$/.test(text);
+const BARCODE = v.pipe(v.string(), v.regex(/^[\w-]{1,32}$/));
+export const isBarcode = (text: unknown): boolean => v.is(BARCODE, text);
 
 /**
  * The kinds of tape files that are not packs. Files of the kind `test` are written by `scoutfs
@@ -43,12 +45,16 @@ export type TapeFileHead = TapeFileContents & {
   readonly serial: number;
 };
 
-const isHead = (h: TapeFileHead): boolean =>
-  isId(h.set) && isId(h.cartridge) && isBarcode(h.barcode) && isCount(h.file) &&
-  isCount(h.serial) &&
-  (h.kind === "pack"
-    ? isText(h.key) && isKey(h.key) && isCount(h.size)
-    : KINDS_WITHOUT_KEY.includes(h.kind));
+const POSITION = { set: ID, cartridge: ID, barcode: BARCODE, file: COUNT, serial: COUNT };
+const HEAD = v.variant("kind", [
+  v.object({ ...POSITION, kind: v.picklist(KINDS_WITHOUT_KEY) }),
+  v.object({
+    ...POSITION,
+    kind: v.literal("pack"),
+    key: v.pipe(v.string(), v.check(isKey)),
+    size: COUNT,
+  }),
+]);
 
 export const memberHeader = (name: string, size: number, { serial }: TapeFileHead): Uint8Array =>
   headerOf({
@@ -68,11 +74,11 @@ function encodeHead(head: TapeFileHead): Uint8Array {
 export function decodeHead(record: Uint8Array): TapeFileHead | null {
   const [line, checksum] = textOfBytes(record.subarray(TAR_BLOCK, HEAD_BYTES)).split("\n");
   if (sha256Of(bytesOfText(`${line}\n`)) !== checksum) return null;
-  const head = parseJson<TapeFileHead & { format: number }>(line, ({ format }) => isCount(format));
+  const head = parseJson<TapeFileHead & { format: number }>(line, v.object({ format: COUNT }));
   if (head !== null && head.format > TAPE_FORMAT) {
     throw new TapeError(`the tape has format ${head.format}: it needs a newer scoutfs`, EOPNOTSUPP);
   }
-  return head !== null && isHead(head) ? head : null;
+  return head !== null && v.is(HEAD, head) ? head : null;
 }
 
 /**

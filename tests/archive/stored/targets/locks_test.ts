@@ -1,6 +1,7 @@
 /** `lock_for` on a small server whose time is the model's, so that months pass. */
 
 import assert from "node:assert/strict";
+import { ANY_OBJECT } from "../../../../archive/base/json.ts";
 import { type RemovableTarget, sourceOf } from "../../../../archive/base/target.ts";
 import { encodeDocument, readDocument } from "../../../../archive/stored/catalog/objects.ts";
 import { packKey } from "../../../../archive/stored/pack/manifest.ts";
@@ -177,7 +178,7 @@ lockTest(
     await initArchive(y.env());
     await y.pack("x");
     const from = new Date(y.now += 1000), target = y.env().targets.get("a")!;
-    const last = await readDocument<object>(target, "catalog/points/0000000001", () => true);
+    const last = await readDocument<object>(target, "catalog/points/0000000001", ANY_OBJECT);
     await y.deleteAndOverwriteAll();
     for (const key of ["labels/0000000002", "catalog/points/0000000002"]) {
       await target.store(key, sourceOf(encodeDocument({ ...last, format: 99 })));

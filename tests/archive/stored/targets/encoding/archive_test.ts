@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { ANY_OBJECT } from "../../../../../archive/base/json.ts";
 import { readDocument } from "../../../../../archive/stored/catalog/objects.ts";
 import type { EncodingSettings } from "../../../../../archive/base/policy/schema.ts";
 import { drain } from "../../../../../archive/upkeep/reclaim/drain.ts";
@@ -155,7 +156,7 @@ Deno.test("a release that knows no wrappers is stopped by the newest label", asy
   const read = async function* () {
     yield await Promise.resolve(y.places.a.objects.get(key)!);
   };
-  await assert.rejects(readDocument({ ...plain, read }, key, () => true), /needs a newer scoutfs/);
+  await assert.rejects(readDocument({ ...plain, read }, key, ANY_OBJECT), /needs a newer scoutfs/);
 });
 
 Deno.test("a key that was taken out too early leaves its copies verified", async () => {
