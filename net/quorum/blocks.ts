@@ -67,6 +67,9 @@ export function presentSlots(slots: Slots): number[] {
   return nrs;
 }
 
+export const otherSlotsOf = ({ slots, slot }: { slots: Slots; slot: number }): number[] =>
+  presentSlots(slots).filter((nr) => nr !== slot);
+
 /**
  * Validates the configured slots by the rules of cluster §3, and checks that our own `slot` is
  * among them. Throws FsError(EINVAL).

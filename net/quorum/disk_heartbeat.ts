@@ -23,7 +23,7 @@ import type { Reactor, TimerId } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Log, reasonOf } from "../log.ts";
-import { mayLead, mayRun, presentSlots, type SlotRecord, type Slots } from "./blocks.ts";
+import { mayLead, mayRun, otherSlotsOf, type SlotRecord, type Slots } from "./blocks.ts";
 import type { QueuedBlocks } from "./queued_blocks.ts";
 
 /** The pause between two rounds. */
@@ -149,8 +149,7 @@ export class DiskHeartbeat {
   }
 
   async #round(): Promise<void> {
-    const { reactor, slots, slot: own, log } = this.env;
-    const others = presentSlots(slots).filter((slot) => slot !== own);
+    const { reactor, log } = this.env, others = otherSlotsOf(this.env);
     if (others.length === 0) return;
     this.#tryingSince ??= reactor.now();
     if (!await this.#write()) return;

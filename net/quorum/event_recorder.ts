@@ -20,7 +20,7 @@ import type { Reactor } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Log, reasonOf } from "../log.ts";
-import { mayRun, presentSlots, type PreviousLeader, type Slots } from "./blocks.ts";
+import { mayRun, otherSlotsOf, type PreviousLeader, type Slots } from "./blocks.ts";
 import type { QueuedBlocks } from "./queued_blocks.ts";
 
 interface RecorderEnv {
@@ -96,7 +96,7 @@ export class EventRecorder {
     // Look at the other slots' FENCE events only before our first ELECT. That ELECT overwrites the
     // events of the earlier leaders, so a server that starts later may not see them or fence them.
     if (event !== QUORUM_EVENT_ELECT || this.#unaccounted) return;
-    for (const slot of this.#otherSlots()) {
+    for (const slot of otherSlotsOf(this.#env)) {
       try {
         // A server that came up in a later term has fenced all earlier leaders (cluster §8).
         const { term } = (await this.#blocks.readSlot(slot)).events[QUORUM_EVENT_FENCE];
@@ -144,7 +144,7 @@ export class EventRecorder {
 
   /** Records the end of the fenced mount `rid` in its block, if it was a quorum member. */
   async recordFenced(rid: bigint): Promise<void> {
-    for (const slot of this.#otherSlots()) {
+    for (const slot of otherSlotsOf(this.#env)) {
       try {
         if (await this.#blocks.recordFenced(slot, rid, this.#env.reactor)) return;
       } catch (e) {
@@ -159,7 +159,7 @@ export class EventRecorder {
    * been no leader to record it.
    */
   async #retireDead(): Promise<void> {
-    for (const slot of this.#otherSlots()) {
+    for (const slot of otherSlotsOf(this.#env)) {
       const record = await this.#blocks.readSlot(slot).catch((e: unknown) => {
         this.#env.log(`quorum: ${reasonOf(e)}`);
         return null;
@@ -168,9 +168,5 @@ export class EventRecorder {
       const { rid } = record.events[QUORUM_EVENT_BEGIN];
       if (this.#env.knownDead(rid)) await this.recordFenced(rid);
     }
-  }
-
-  #otherSlots(): number[] {
-    return presentSlots(this.#env.slots).filter((nr) => nr !== this.#env.slot);
   }
 }

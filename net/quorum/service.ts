@@ -3,6 +3,7 @@
  * connects it to a UDP socket, timers, the slot's block on the device, and this mount's server.
  * Nothing may delay the service for long, so it has its own worker, socket and device handle.
  * starting_state.ts reads the quorum blocks at the start, and event_recorder.ts writes the events.
+ * candidacy.ts decides whether this member stands for election.
  * disk_heartbeat.ts finds the members that cannot write, whose heartbeats are then ignored.
  *
  * Invariants:
@@ -22,118 +23,39 @@ import {
   QUORUM_MSG_HEARTBEAT,
   QUORUM_MSG_RESIGNATION,
   QUORUM_MSG_VOTE,
-  QuorumMessage,
+  type QuorumMessage,
 } from "../../format/quorum.ts";
-import type { Device } from "../../fs/io/device.ts";
-import { type DeviceQueue, DirectQueue } from "../../fs/io/device_queue.ts";
-import {
-  type Ipv4Addr,
-  type Random,
-  type Reactor,
-  type TimerId,
-  type UdpSocket,
-} from "../../fs/io/env.ts";
+import { DirectQueue } from "../../fs/io/device_queue.ts";
+import type { Ipv4Addr, TimerId } from "../../fs/io/env.ts";
 import { assert, FsError } from "../../fs/io/errors.ts";
-import type { Gate } from "../../fs/io/gate.ts";
-import { type Access, isAllowed } from "../access.ts";
 import { fenceDelayMs } from "../fencing/leader_check.ts";
 import { type Log, reasonOf, withoutRepeats } from "../log.ts";
+import { checkSlots, otherSlotsOf, presentSlots, type Slots } from "./blocks.ts";
+import { Candidacy, electionTimeout } from "./candidacy.ts";
+import { Canvass, CANVASS_ASK, CANVASS_NO, CANVASS_YES } from "./canvass.ts";
+import { takeSlots } from "./claims.ts";
+import { parseDatagram, saneNumber } from "./datagram.ts";
+import { Deference } from "./deference.ts";
+import { DiskHeartbeat, isNotable } from "./disk_heartbeat.ts";
 import {
   type Effect,
-  ELECTION_JITTER_MS,
-  ELECTION_TIMEOUT_MS,
   OBJECTION_MS,
   Quorum,
   type Received,
   type Role,
   votesNeeded,
 } from "./election.ts";
-import { Canvass, CANVASS_ASK, CANVASS_MS, CANVASS_NO, CANVASS_YES, MISSED_MS } from "./canvass.ts";
+import type { QuorumEnv } from "./env.ts";
+import { EventRecorder } from "./event_recorder.ts";
 import { copyError, HELLO, Newcomers, STRANGER, tagged, tagOf, untagged } from "./introduction.ts";
-import { encodeReport, type Report, Reporter, STATUS } from "./report.ts";
+import { LeaderWatch } from "./leader_watch.ts";
+import { QueuedBlocks } from "./queued_blocks.ts";
+import { encodeReport, Reporter, STATUS } from "./report.ts";
 import { RollCall } from "./roll_call.ts";
 import { SlotWatch } from "./slot_watch.ts";
-import { QuorumTraffic } from "./status.ts";
-import { checkSlots, presentSlots, type Slots } from "./blocks.ts";
-import { takeSlots } from "./claims.ts";
-import { parseDatagram, saneNumber } from "./datagram.ts";
-import { Deference } from "./deference.ts";
-import { DiskHeartbeat, isNotable, type Lapse } from "./disk_heartbeat.ts";
-import { EventRecorder } from "./event_recorder.ts";
-import type { ServerControl } from "./server_control.ts";
+import { QuorumSocket } from "./socket.ts";
 import { readStartingState } from "./starting_state.ts";
-import { QueuedBlocks } from "./queued_blocks.ts";
 import { TaskQueue } from "./task_queue.ts";
-
-/**
- * How long a new leader delays fencing its predecessor, in cases where the predecessor's host is
- * likely to prove soon that the mount is dead.
- */
-export interface Grace {
-  /** The delay if the predecessor's host refuses connections, which shows that the host is up. */
-  readonly processMs: number;
-  /**
-   * The delay if a member has just mounted again, perhaps after a reboot, and has not heard from a
-   * leader since. The old leader's host may then still be booting.
-   */
-  readonly bootMs: number;
-}
-
-/**
- * Returns the delays for a given `bootMs`. `processMs` is short, because a service manager restarts
- * a dead mount within a few seconds.
- */
-export const graceOf = (bootMs: number): Grace => ({ processMs: 10_000, bootMs });
-
-export interface QuorumEnv extends Access {
-  readonly reactor: Reactor;
-  readonly random: Random;
-  /** Metadata device. */
-  readonly device: Device;
-  /** The queue of `device`. Without a queue, every read and write blocks the thread. */
-  readonly queue?: DeviceQueue;
-  readonly fsid: bigint;
-  /** Mount option `quorum_slot_nr`. */
-  readonly slot: number;
-  readonly rid: bigint;
-  readonly gate: Gate;
-  /** Mount option `quorum_heartbeat_timeout_ms`, read anew whenever it matters. */
-  readonly heartbeatTimeoutMs: () => number;
-  /**
-   * Mount option `quorum_device_timeout_ms`, read anew whenever it matters. Without this function,
-   * the member neither writes nor reads disk heartbeats, like a member of the reference.
-   */
-  readonly deviceTimeoutMs?: (() => number) | undefined;
-  /** Whether this host still has the slot's address. By default it has. */
-  readonly hasAddress?: (() => boolean) | undefined;
-  /** Receives the other members' lapses after each successful round of disk heartbeats. */
-  readonly onLapses?: (lapses: readonly Lapse[]) => void;
-  readonly server: ServerControl;
-  /**
-   * Returns true only if mount `rid` can certainly never write again. The proof comes from
-   * fs/sys/host_record.ts or from the mount option `assume_fenced`.
-   */
-  readonly knownDead: (rid: bigint) => boolean;
-  readonly log: Log;
-  /**
-   * Called when an error has ended the service. This member can neither vote nor lead
-   * (cluster §6.6).
-   */
-  readonly onFailure: (error: unknown) => void;
-  /**
-   * Called when the service has stopped because the other members use another copy of the volume.
-   */
-  readonly onRejected?: (why: FsError) => void;
-  /** Called when the service has closed the gate, because a later server has fenced this mount. */
-  readonly onFenced?: () => void;
-  /** Delays before an earlier leader is fenced. By default there is no delay. */
-  readonly grace?: Grace;
-  /** Returns the state of this mount's server, for `scoutfs status`. */
-  readonly report?: () => Promise<Report>;
-}
-
-/** How often a member that wants to stand checks whether its pending device I/O has finished. */
-const LOOK_WAIT_MS = 10;
 
 type Phase = "new" | "running" | "leaving" | "ended";
 
@@ -148,27 +70,18 @@ export class QuorumService {
   readonly #newcomers: Newcomers;
   readonly #slotWatch: SlotWatch;
   readonly #reporter: Reporter | null;
-  readonly #message = QuorumMessage.alloc();
+  readonly #socket: QuorumSocket;
   #quorum: Quorum | null = null;
   #phase: Phase = "new";
-  #socket: UdpSocket | null = null;
   #timer: TimerId | null = null;
   #timerAt = 0;
   readonly #canvass: Canvass;
   readonly #rollCall: RollCall;
-  /** When we last accepted a heartbeat, or when this service started if we have accepted none. */
-  #leaderHeard = 0;
-  /**
-   * The slot that sent the last accepted heartbeat. It is −1 if there was none, or if that leader
-   * has resigned or has lost its device.
-   */
-  #leaderSlot = -1;
+  readonly #leader: LeaderWatch;
+  readonly #candidacy: Candidacy;
   #serverDown: (() => void)[] = [];
   /** True while the server's start is waiting for ELECT to become durable. */
   #isStartPending = false;
-  /** How long the next server that we start will wait before it fences the previous leader. */
-  #graceMs = 0;
-  readonly #traffic = new QuorumTraffic();
   readonly #logRefusal: Log;
 
   constructor(env: QuorumEnv) {
@@ -191,10 +104,19 @@ export class QuorumService {
       ? null
       : new Reporter(env.reactor, queued, env.report);
     this.#canvass = new Canvass(env.slot);
+    this.#socket = new QuorumSocket(env);
+    this.#leader = new LeaderWatch(env);
+    this.#candidacy = new Candidacy(env, {
+      canvass: this.#canvass,
+      deference: this.#deference,
+      disk: this.#disk,
+      socket: this.#socket,
+      isIoPending: () => !this.#slotWatch.isCurrent || this.#tasks.isBusy,
+    });
     this.#rollCall = new RollCall({
       timers: env.reactor,
-      others: () => Promise.all(this.#otherSlots().map((nr) => queued.readSlot(nr))),
-      ask: (slot) => this.#sendCanvass(CANVASS_ASK, slot),
+      others: () => Promise.all(otherSlotsOf(this.#env).map((nr) => queued.readSlot(nr))),
+      ask: (slot) => this.#socket.sendCanvass(CANVASS_ASK, slot),
     });
   }
 
@@ -215,7 +137,7 @@ export class QuorumService {
   statusText(): string {
     const quorum = this.#quorum;
     assert(quorum !== null, "the status of a quorum service that was not started");
-    return this.#traffic.text({
+    return this.#socket.traffic.text({
       slot: this.#env.slot,
       role: quorum.role,
       term: quorum.term,
@@ -233,19 +155,19 @@ export class QuorumService {
     const { slots, slot, reactor, server } = this.#env;
     const hasDiskHeartbeat = this.#env.deviceTimeoutMs !== undefined;
     checkSlots(slots, slot);
-    this.#socket = this.#bind();
+    this.#socket.bind((bytes, from) => this.#receive(bytes, from));
     try {
       const { term, inherited, hasDied, mayHaveLeader } = readStartingState(this.#env);
       this.#recorder.inherit(inherited);
       this.#deference.mayHaveHadLeader = mayHaveLeader;
-      if (hasDied) this.#graceMs = this.#env.grace?.bootMs ?? 0;
+      if (hasDied) this.#leader.allowGrace("bootMs");
       this.#quorum = new Quorum({
         slot,
         votesNeeded: votesNeeded(presentSlots(slots).length),
         alone: presentSlots(slots).length === 1,
         term,
         deadline: reactor.now() +
-          (mayHaveLeader ? this.#env.heartbeatTimeoutMs() : this.#electionTimeout()),
+          (mayHaveLeader ? this.#env.heartbeatTimeoutMs() : electionTimeout(this.#env)),
       });
       this.#env.gate.check();
       this.#blocks.beginNow(slot, term, this.#env.rid, reactor, hasDiskHeartbeat);
@@ -256,16 +178,9 @@ export class QuorumService {
     this.#phase = "running";
     if (hasDiskHeartbeat) this.#disk.start();
     server.onState = () => this.#serverChanged();
-    this.#leaderHeard = reactor.now();
-    this.#sendCanvass(tagged(HELLO, tagOf(this.#env.rid)), "others");
+    this.#leader.start();
+    this.#socket.sendCanvass(tagged(HELLO, tagOf(this.#env.rid)), "others");
     this.#arm();
-  }
-
-  #bind(): UdpSocket {
-    const { reactor, slots, slot } = this.#env;
-    return reactor.bindUdp(slots[slot]!, (bytes, from) => {
-      if (isAllowed(this.#env, from.addr)) this.#receive(bytes, from);
-    });
   }
 
   /**
@@ -276,8 +191,8 @@ export class QuorumService {
     const quorum = this.#quorum;
     if (this.#phase !== "running" || quorum === null || quorum.role !== "follower") return;
     const now = this.#env.reactor.now();
-    this.#graceMs = Math.max(this.#graceMs, this.#env.grace?.processMs ?? 0);
-    if (slot === this.#env.slot || now - this.#leaderHeard < MISSED_MS) return;
+    this.#leader.allowGrace("processMs");
+    if (slot === this.#env.slot || !this.#leader.isMissed) return;
     if (quorum.deadline <= now || this.#canvass.open) return;
     quorum.deadline = now;
     this.#turn(null);
@@ -293,7 +208,9 @@ export class QuorumService {
     if (this.#phase !== "running" || quorum?.role !== "follower" || !this.#deference.isAlone) {
       return;
     }
-    if (!this.#otherSlots().some((nr) => slots[nr]!.addr === addr && slots[nr]!.port === port)) {
+    if (
+      !otherSlotsOf(this.#env).some((nr) => slots[nr]!.addr === addr && slots[nr]!.port === port)
+    ) {
       return;
     }
     quorum.deadline = Math.max(quorum.deadline, reactor.now() + heartbeatTimeoutMs());
@@ -354,16 +271,8 @@ export class QuorumService {
     } catch (e) {
       if (!(e instanceof FsError)) throw e;
       this.#env.log(`quorum: ${e.message}`);
-      return this.#otherSlots();
+      return otherSlotsOf(this.#env);
     }
-  }
-
-  #otherSlots(): number[] {
-    return presentSlots(this.#env.slots).filter((nr) => nr !== this.#env.slot);
-  }
-
-  #electionTimeout(): number {
-    return ELECTION_TIMEOUT_MS + this.#env.random.below(ELECTION_JITTER_MS);
   }
 
   /** Handles a datagram. An invalid datagram (cluster §5) is ignored. */
@@ -377,12 +286,12 @@ export class QuorumService {
     if (term === 0 && message.type === QUORUM_MSG_VOTE && this.#heardCanvass(message, source)) {
       return;
     }
-    this.#traffic.received(message.from, term, message.type, now);
+    this.#socket.traffic.received(message.from, term, message.type, now);
     if (message.type === QUORUM_MSG_HEARTBEAT && this.#hasLostDevice(message.from)) return;
     this.#canvass.heard(message.from, message.type === QUORUM_MSG_HEARTBEAT);
-    if (message.type === QUORUM_MSG_HEARTBEAT) this.#traffic.heartbeat(now);
-    else this.#traffic.leaderless();
-    if (term >= this.#quorum!.term) this.#noteLeader(message, now);
+    if (message.type === QUORUM_MSG_HEARTBEAT) this.#socket.traffic.heartbeat(now);
+    else this.#socket.traffic.leaderless();
+    if (term >= this.#quorum!.term) this.#noteLeader(message);
     // Cancel our canvass if another member has already begun a newer term. If we stood for election
     // too, our still higher term would depose that member.
     if (term > this.#quorum!.term) this.#canvass.cancel();
@@ -413,29 +322,23 @@ export class QuorumService {
 
   /** If the leader has lost its device, shortens our wait for its heartbeats to an election timeout. */
   #replaceLapsedLeader(): void {
-    const { reactor, log } = this.#env, quorum = this.#quorum!, slot = this.#leaderSlot;
+    const { reactor, log } = this.#env, quorum = this.#quorum!, slot = this.#leader.slot;
     if (this.#phase !== "running" || this.role !== "follower" || !this.#hasLostDevice(slot)) return;
     const seconds = this.#disk.lapseMs(slot) / 1000;
     log(
       `quorum: the leader in slot ${slot} has not written to the metadata device for ` +
         `${seconds} s, although this member could: electing another leader`,
     );
-    this.#leaderSlot = -1;
-    quorum.deadline = Math.min(quorum.deadline, reactor.now() + this.#electionTimeout());
+    this.#leader.slot = -1;
+    quorum.deadline = Math.min(quorum.deadline, reactor.now() + electionTimeout(this.#env));
     this.#arm();
   }
 
-  get #isLeaderMissed(): boolean {
-    return this.#env.reactor.now() - this.#leaderHeard >= MISSED_MS;
-  }
-
-  #noteLeader({ type, from }: QuorumMessage, now: number): void {
+  #noteLeader({ type, from }: QuorumMessage): void {
     if (type === QUORUM_MSG_HEARTBEAT) {
-      this.#leaderHeard = now;
-      this.#leaderSlot = from;
-      this.#graceMs = 0;
+      this.#leader.heard(from);
       this.#canvass.cancel();
-    } else if (type === QUORUM_MSG_RESIGNATION) this.#leaderSlot = -1;
+    } else if (type === QUORUM_MSG_RESIGNATION) this.#leader.slot = -1;
   }
 
   /**
@@ -449,8 +352,8 @@ export class QuorumService {
       case HELLO:
         // Delay fencing if a member mounts while the leader is missing. Several hosts may have gone
         // down together with the leader, and the others may still be booting.
-        if (this.#leaderSlot >= 0 && this.role !== "leader" && this.#isLeaderMissed) {
-          this.#graceMs = Math.max(this.#graceMs, this.#env.grace?.bootMs ?? 0);
+        if (this.#leader.slot >= 0 && this.role !== "leader" && this.#leader.isMissed) {
+          this.#leader.allowGrace("bootMs");
         }
         this.#disk.forget(from);
         void this.#newcomers.check(from, tag);
@@ -462,8 +365,8 @@ export class QuorumService {
         void this.#answerStatus(source, tag);
         return true;
       case CANVASS_ASK: {
-        const there = this.role === "leader" || (this.#leaderSlot >= 0 && !this.#isLeaderMissed);
-        this.#sendCanvass(this.#canvass.asked(from, there) ? CANVASS_YES : CANVASS_NO, from);
+        const there = this.role === "leader" || (this.#leader.slot >= 0 && !this.#leader.isMissed);
+        this.#socket.sendCanvass(this.#canvass.asked(from, there) ? CANVASS_YES : CANVASS_NO, from);
         break;
       }
       case CANVASS_YES:
@@ -484,14 +387,13 @@ export class QuorumService {
     const lapses = [{ rid: this.#env.rid, ms: this.#disk.ownLapseMs }, ...this.#disk.lapses]
       .filter(isNotable)
       .map(({ rid, ms }) => ({ rid: ridText(rid), seconds: Math.floor(ms / 1000) }));
-    if (this.#phase === "ended" || !this.#env.gate.open) return;
-    this.#socket!.send(encodeReport({ ...report, lapses }, wanted), to);
+    this.#socket.reply(encodeReport({ ...report, lapses }, wanted), to);
   }
 
   #refuse(slot: number, tag: number): void {
     if (this.#phase !== "running") return;
     this.#logRefusal(`quorum: refused a member in slot ${slot}: it uses a copy of this volume`);
-    this.#sendCanvass(tagged(STRANGER, tag), slot);
+    this.#socket.sendCanvass(tagged(STRANGER, tag), slot);
   }
 
   /**
@@ -508,73 +410,9 @@ export class QuorumService {
     this.stop().then(() => onRejected?.(why), onFailure);
   }
 
-  /**
-   * Whether this member may stand for election now. If not, sets the deadline for the next try. A
-   * member stands only if the others have lost the leader too, because standing raises the term and
-   * would depose a healthy leader.
-   */
-  #mayStand(quorum: Quorum, now: number): boolean {
-    if (now < this.#deference.yieldsUntil) {
-      this.#canvass.cancel();
-      quorum.deadline = this.#deference.yieldsUntil;
-      return false;
-    }
-    // Do not stand until the pending device I/O has finished. While the device hangs, we cannot see
-    // whether new slots have changed the majority, and we cannot record our candidacy.
-    if (!this.#slotWatch.isCurrent || this.#tasks.isBusy || this.#disk.cannotWrite) {
-      // Cancel our canvass. While it runs, we answer no to every higher slot that wants to stand.
-      this.#canvass.cancel();
-      quorum.deadline = now + LOOK_WAIT_MS;
-      return false;
-    }
-    if (this.#defersToUnheardMember(now) || this.#lacksAddress()) {
-      quorum.deadline = now + this.#electionTimeout();
-      return false;
-    }
-    const others = this.#otherSlots();
-    switch (this.#canvass.advise(now, others, votesNeeded(others.length + 1))) {
-      case "stand":
-        return true;
-      case "ask":
-        quorum.deadline = now + CANVASS_MS;
-        this.#sendCanvass(CANVASS_ASK, "others");
-        return false;
-      case "wait":
-        quorum.deadline = Math.max(quorum.deadline, now + 1);
-        return false;
-      case "refrain":
-        quorum.deadline = now + this.#electionTimeout() + MISSED_MS;
-        return false;
-    }
-  }
-
-  /**
-   * Whether the host has lost the slot's address, as it can with its cable. Its server could then
-   * fence the leader, but could not take its place.
-   */
-  #lacksAddress(): boolean {
-    if (this.#env.hasAddress?.() ?? true) return false;
-    this.#logRefusal("quorum: this host has lost its address, and does not stand for election");
-    return true;
-  }
-
-  /** Whether this member is one of two, and leaves the election to the other (deference.ts). */
-  #defersToUnheardMember(now: number): boolean {
-    const [other, ...more] = this.#otherSlots();
-    if (other === undefined || more.length > 0 || !this.#env.deviceTimeoutMs) return false;
-    if (!this.#deference.defersTo(other, now, this.#env.heartbeatTimeoutMs())) return false;
-    if (this.#disk.hasLooked) {
-      this.#logRefusal(
-        "quorum: the other member is not heard: this member waits for the network, or for the end " +
-          "of the other's disk heartbeats",
-      );
-    }
-    return true;
-  }
-
   #serverChanged(): void {
     if (this.#env.server.state === "down") {
-      if (this.role === "leader" && this.#otherSlots().length > 0) {
+      if (this.role === "leader" && otherSlotsOf(this.#env).length > 0) {
         this.#deference.serverEnded(this.#env.reactor.now());
       }
       const waiters = this.#serverDown;
@@ -609,7 +447,7 @@ export class QuorumService {
       const isIgnored = message === null || message.term < quorum.term;
       const stands = isIgnored && (quorum.wouldStand(now, serverState) ||
         (this.#canvass.open && quorum.role !== "leader"));
-      if (stands && this.#mayStand(quorum, now)) {
+      if (stands && this.#candidacy.mayStand(quorum, now)) {
         quorum.deadline = now;
         // A member that we do not hear may have led later terms, and ours must be greater.
         quorum.term = Math.max(quorum.term, this.#disk.greatestTerm);
@@ -619,7 +457,7 @@ export class QuorumService {
         message,
         server: serverState,
         heartbeatTimeoutMs: this.#env.heartbeatTimeoutMs(),
-        electionTimeoutMs: this.#electionTimeout(),
+        electionTimeoutMs: electionTimeout(this.#env),
       }));
     }
     this.#renewLease();
@@ -649,7 +487,7 @@ export class QuorumService {
           this.#tasks.add(() => this.#recorder.record(e.event, e.term));
           break;
         case "send": {
-          const send = () => this.#send(e.type, e.term, e.to);
+          const send = () => this.#socket.send(e.type, e.term, e.to);
           if (e.type === QUORUM_MSG_HEARTBEAT && e.term === this.#recorder.ledTerm) send();
           else this.#tasks.add(send);
           break;
@@ -677,32 +515,10 @@ export class QuorumService {
     this.#isStartPending = false;
     if (this.#phase !== "running" || !gate.open) return;
     if (this.role !== "leader" || this.term !== term) return this.#turn(null);
-    const others = this.#otherSlots().map((nr) => slots[nr]!.addr);
+    const others = otherSlotsOf(this.#env).map((nr) => slots[nr]!.addr);
     const leastMs = others.length === 1 ? fenceDelayMs(slots[slot]!.addr, others[0]) : 0;
-    server.start(term, this.#recorder.inheritedRids, Math.max(this.#graceMs, leastMs));
-    this.#graceMs = 0;
+    server.start(term, this.#recorder.inheritedRids, Math.max(this.#leader.takeGraceMs(), leastMs));
     assert(server.state !== "down", "a starting server must say so");
-  }
-
-  #sendCanvass(what: number, to: number | "others"): void {
-    this.#send(QUORUM_MSG_VOTE, 0, to, what);
-  }
-
-  #send(type: number, term: number, to: number | "others", version = 0): void {
-    if (this.#phase === "ended" || !this.#env.gate.open) return;
-    const m = this.#message;
-    m.fsid = this.#env.fsid;
-    m.version = version;
-    m.term = term;
-    m.type = type;
-    m.from = this.#env.slot;
-    m.seal();
-    this.#env.slots.forEach((addr: Ipv4Addr | null, nr) => {
-      const wanted = to === "others" ? nr !== this.#env.slot : nr === to;
-      if (addr === null || !wanted) return;
-      this.#socket!.send(m.bytes, addr);
-      if (version === 0) this.#traffic.sent(nr, term, type, this.#env.reactor.now());
-    });
   }
 
   /**
@@ -741,7 +557,7 @@ export class QuorumService {
     this.#disk.stop();
     if (this.#timer !== null) this.#env.reactor.clearTimer(this.#timer);
     this.#timer = null;
-    this.#socket?.close();
+    this.#socket.close();
   }
 
   #arm(): void {

@@ -29,6 +29,7 @@ import { type Log, reasonOf } from "../log.ts";
 import { type ServerState, votesNeeded } from "../quorum/election.ts";
 import {
   followsTerm,
+  otherSlotsOf,
   presentSlots,
   type PreviousLeader,
   previousLeaders,
@@ -139,7 +140,7 @@ export class Server implements ServerControl {
       timers: env.reactor,
       agents: env.fenceAgents,
       term: () => this.#ledTerm,
-      otherSlots: () => presentSlots(env.slots).filter((slot) => slot !== env.slot),
+      otherSlots: () => otherSlotsOf(env),
       readSlot: (slot) => blocks.readSlot(slot),
       onReplaced: () => {
         env.log(`server of term ${this.#ledTerm} stops: another member leads a later term`);

@@ -1,7 +1,7 @@
 /**
  * A running server during one term, from the start of recovery until it stops
  * (cluster §12.3, §13, §15.6, §16–18). It admits clients, and routes their requests to the parts
- * that handle locks, recovery, open maps, farewells, fencing and the store.
+ * that handle locks, recovery, open maps, farewells, missing mounts and the store.
  *
  * Invariants (cluster §28):
  * - No message of a client is handled before its greeting is complete (16).
@@ -12,48 +12,30 @@
  */
 
 import { InetAddr, ipv4Text } from "../../format/block.ts";
-import { FormatError } from "../../format/bytes.ts";
 import { EINVAL, EIO, ENOENT, ENOLINK } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
-import {
-  CMD_FILE_LOCK,
-  CMD_GET_LOG_MERGE,
-  commandName,
-  Greeting,
-  GREETING_FLAG_FAREWELL,
-  GREETING_FLAG_FILE_LOCKS,
-  GREETING_FLAG_HEALTH,
-  GREETING_FLAG_PAUSE,
-  GREETING_FLAG_QUORUM,
-  GREETING_FLAG_TRIM,
-} from "../../format/wire.ts";
-import type { Ipv4Addr, Reactor, TimerId } from "../../fs/io/env.ts";
+import { CMD_FILE_LOCK, CMD_GET_LOG_MERGE, commandName } from "../../format/wire.ts";
+import type { Ipv4Addr, TimerId } from "../../fs/io/env.ts";
 import { DeviceError, errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
-import { isLoopback } from "../../fs/io/networks.ts";
 import { Connection } from "../connection.ts";
 import { FarewellWorker } from "./farewell.ts";
-import { type FenceRequests } from "../fencing/requests.ts";
 import { ridText } from "../../format/mount_name.ts";
 import { ProtocolError } from "../frame.ts";
 import { FileLockServer } from "./file_lock_server.ts";
 import { LockServer } from "./lock_server.ts";
 import { type Log, reasonOf, withoutRepeats } from "../log.ts";
+import { type GreetingRequest, greetingResponse, readGreeting } from "./greeting.ts";
+import { type MissingEnv, MissingMounts } from "./missing_mounts.ts";
 import { OpenMaps } from "./open_maps.ts";
 import { PENDING_GREETING, PENDING_LOCKS, Recovery } from "./recovery.ts";
-import { presentSlots } from "../quorum/blocks.ts";
 import { requestRule, ROOTS_BYTES } from "../requests.ts";
 import { type ClientEvents, ServerClient } from "./connected_client.ts";
 import type { ServerSocket, SocketEvents } from "./greeting_socket.ts";
-import type { ServerStore } from "../store/interface.ts";
 import { ridOfPulse } from "../health/pulse.ts";
 import { ROUND_MS } from "../health/summary.ts";
 import { HealthWatch, type WatchEnv } from "./health_watch.ts";
 
-/** How long a client may be without a socket before it is fenced (cluster §12.3). */
-export const RECONNECT_WAIT_MS = 20_000;
-/** While a mount is missing, the server checks this often for proof that it is dead. */
-const RECHECK_MS = 1_000;
 /**
  * How many destroyed connections have their last seq remembered. If such a client repeats its
  * farewell, the answer must continue from that seq (cluster H13).
@@ -62,44 +44,17 @@ const MAX_LAST_SEQS = 1024;
 /** The greeting response took seq 1. */
 const FIRST_SEQ = 2;
 
-export interface TermEnv extends Pick<WatchEnv, "slots" | "unfenced" | "evictMs"> {
-  readonly reactor: Reactor;
+export interface TermEnv extends MissingEnv, Pick<WatchEnv, "unfenced" | "evictMs"> {
   readonly gate: Gate;
-  readonly log: Log;
   readonly term: number;
-  readonly store: ServerStore;
-  readonly fences: FenceRequests;
   /** Whether clients may connect from this address. */
   readonly allows: (addr: number) => boolean;
-  readonly knownDead: (rid: bigint) => boolean;
-  /**
-   * Reloads the list of ended mounts, so that `knownDead` includes what other hosts have recorded.
-   */
-  readonly lookForProofs: () => Promise<void>;
-  readonly onReclaimed: (rid: bigint) => void;
   /**
    * Called when every mount of earlier terms has reported its locks or has been reclaimed, unless
    * the server is stopping or a fence request has failed.
    */
   readonly onRecovered: () => void;
-  /** The rid of the mount that runs this server. */
-  readonly rid: bigint;
   readonly votesNeeded: number;
-  /** Stops the server after an error from which it cannot recover. */
-  readonly fatal: (error: unknown) => void;
-}
-
-/** A greeting request as plain values. */
-interface GreetingRequest {
-  readonly rid: bigint;
-  readonly serverTerm: number;
-  readonly farewell: boolean;
-  readonly quorum: boolean;
-  readonly fileLocks: boolean;
-  readonly pauses: boolean;
-  readonly knowsHealth: boolean;
-  /** The client's flags for our protocol extensions that the response must echo. */
-  readonly additions: number;
 }
 
 export class ServerTerm implements ClientEvents, SocketEvents {
@@ -110,20 +65,18 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   readonly health: HealthWatch;
   readonly #env: TermEnv;
   readonly #farewells: FarewellWorker;
+  readonly #missing: MissingMounts;
   readonly #clients = new Map<bigint, ServerClient>();
   readonly #sockets = new Set<ServerSocket>();
   readonly #lastSeqs = new Map<bigint, number>();
   readonly #reclaimed = new WeakSet<ServerClient>();
   #stopping = false;
-  #reclaimBusy = false;
-  #reclaiming: Promise<void> = Promise.resolve();
   #inFlight = 0;
   /**
    * Logs each refusal only once, because a refused client may retry ten times a second for ever.
    */
   readonly #logRefusal: Log;
   #drained: (() => void) | null = null;
-  #recheckTimer: TimerId | null = null;
   #healthTimer: TimerId | null = null;
   /** Settles the promise of `handOver`. Null unless this leader is leaving. */
   #handedOver: PromiseWithResolvers<void> | null = null;
@@ -135,7 +88,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.recovery = new Recovery({
       timers: reactor,
       onFinished: () => this.#guard(() => this.#recoveryFinished()),
-      onTimeout: (rids) => this.#guard(() => this.#fenceUnrecovered(rids)),
+      onTimeout: (rids) => this.#guard(() => this.#missing.fenceUnrecovered(rids)),
     });
     this.locks = new LockServer({
       nextSeq: () => store.counterNext(),
@@ -152,7 +105,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         env.log(
           `warning: client ${ridText(client.rid)} is evicted: others wait for it, and ${why}`,
         );
-        this.#giveUp(client);
+        this.#missing.giveUp(client);
       },
     });
     const votesNeeded = () => this.#areAllPaused() ? 0 : env.votesNeeded;
@@ -161,7 +114,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         store.mountedClients().map(({ rid, quorum }) => ({
           rid,
           quorum,
-          missing: this.#isMissing(rid),
+          missing: this.#missing.isMissing(rid),
         })),
       get votesNeeded() {
         return votesNeeded();
@@ -173,6 +126,16 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         if (this.#areAllPaused() && this.#farewells.isIdle) this.#handedOver?.resolve();
       },
       onError: (e) => env.fatal(e),
+    });
+    this.#missing = new MissingMounts(env, {
+      clients: this.#clients,
+      farewells: this.#farewells,
+      recovery: this.recovery,
+      openMaps: this.openMaps,
+      health: this.health,
+      destroy: (client) => this.#destroy(client),
+      reclaim: (rid) => this.#reclaim(rid, true),
+      guard: (run) => this.#guard(run),
     });
   }
 
@@ -195,14 +158,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
 
   /** Starts recovery, and reclaims the mounts that were fenced while the server started. */
   begin(graceMs: number): void {
-    const { store, fences, knownDead, log } = this.#env;
-    const mounted = store.mountedClients();
-    if (mounted.length > 0) log(`waiting for ${mounted.length} clients to recover`);
-    fences.onChange = () => this.#reclaimSettled();
-    this.recovery.begin(mounted.map((m) => m.rid), graceMs);
-    this.#fenceUnrecovered(mounted.map((m) => m.rid).filter((rid) => knownDead(rid)));
-    this.#reclaimSettled();
-    this.#armRecheck();
+    this.#missing.begin(graceMs);
     this.#watchHealth();
   }
 
@@ -246,11 +202,10 @@ export class ServerTerm implements ClientEvents, SocketEvents {
    */
   async stop(): Promise<void> {
     this.#stopping = true;
-    const farewells = this.#farewells.stop();
-    if (this.#recheckTimer !== null) this.#env.reactor.clearTimer(this.#recheckTimer);
+    const farewells = this.#farewells.stop(), reclaims = this.#missing.stop();
     if (this.#healthTimer !== null) this.#env.reactor.clearTimer(this.#healthTimer);
     await farewells;
-    await this.#reclaiming;
+    await reclaims;
     for (const socket of [...this.#sockets]) socket.fail("server stops");
     if (this.#inFlight > 0) await new Promise<void>((resolve) => this.#drained = resolve);
     for (const client of this.#clients.values()) this.#destroy(client);
@@ -277,7 +232,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#env.log(`client ${ridText(client.rid)} disconnected: ${why}`);
     if (this.#stopping || client.connection === null) return;
     if (client.saidFarewell) this.#destroy(client);
-    else this.#awaitReconnect(client);
+    else this.#missing.awaitReconnect(client);
   }
 
   async #greet(socket: ServerSocket, id: number, payload: Uint8Array): Promise<void> {
@@ -290,10 +245,10 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       this.health.pulsed(pulsing);
       return socket.fail("it was a pulse");
     }
-    const g = this.#readGreeting(payload);
+    const g = readGreeting(payload, store);
     if (typeof g === "string") return this.#refuse(socket, id, EINVAL, g);
     if (g.serverTerm === 0) {
-      if (this.#mayFenceHostOf(g.rid, socket.stream.peer.addr)) {
+      if (this.#missing.mayFenceHostOf(g.rid, socket.stream.peer.addr)) {
         const host = ipv4Text(socket.stream.peer.addr);
         this.#logRefusal(`a new mount at ${host} waits, since that host may have to be fenced`);
         return socket.fail("an earlier mount of its host is missing");
@@ -320,47 +275,6 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#admit(socket, id, g);
   }
 
-  /**
-   * True if another mount at the address of the new mount `rid` is missing, and not known to be dead.
-   * Fencing that mount may restart the host. If the new mount had joined, it would then have to be
-   * fenced too, and so on for ever.
-   */
-  #mayFenceHostOf(rid: bigint, addr: number): boolean {
-    const { store, knownDead, fences } = this.#env;
-    if (isLoopback(addr) || rid === this.#env.rid || store.isMountedClient(rid)) return false;
-    return store.mountedClients().some((other) => {
-      if (other.addr.addr !== addr || knownDead(other.rid)) return false;
-      if (fences.stateOf(other.rid) === "fenced" || this.#farewells.waits(other.rid)) return false;
-      return this.#isMissing(other.rid) || this.health.isSilent(this.#clients.get(other.rid)!);
-    });
-  }
-
-  /** Parses a greeting. Returns a string with the reason if it is invalid or for another volume. */
-  #readGreeting(payload: Uint8Array): GreetingRequest | string {
-    const { store } = this.#env;
-    if (payload.length !== Greeting.SIZE) return `it has ${payload.length} bytes`;
-    const g = Greeting.at(payload);
-    try {
-      const { fsid, fmtVers, rid, serverTerm, flags } = g;
-      if (fsid !== store.fsid) return `it is for another volume, fsid ${ridText(fsid)}`;
-      if (fmtVers !== store.fmtVers) return `format version ${fmtVers}, not ${store.fmtVers}`;
-      if (rid === 0n || rid === 0xffff_ffff_ffff_ffffn) return `no mount has rid ${ridText(rid)}`;
-      return {
-        rid,
-        serverTerm,
-        farewell: (flags & GREETING_FLAG_FAREWELL) !== 0,
-        quorum: (flags & GREETING_FLAG_QUORUM) !== 0,
-        fileLocks: (flags & GREETING_FLAG_FILE_LOCKS) !== 0,
-        pauses: (flags & GREETING_FLAG_PAUSE) !== 0,
-        knowsHealth: (flags & GREETING_FLAG_HEALTH) !== 0,
-        additions: flags & (GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_TRIM),
-      };
-    } catch (e) {
-      if (e instanceof FormatError) return e.message;
-      throw e;
-    }
-  }
-
   #refuse(socket: ServerSocket, id: number, errno: number, why: string): void {
     this.#logRefusal(`refused a greeting from ${ipv4Text(socket.stream.peer.addr)}: ${why}`);
     socket.answerGreeting(id, errno, null);
@@ -383,7 +297,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       client.pause = g.pauses ? "possible" : "unknown";
       this.#clients.set(g.rid, client);
     }
-    this.#rebind(client, socket, id, g.additions);
+    this.#rebind(client, socket, id, g);
     if (!known) this.health.add(client, g.knowsHealth);
     this.recovery.clear(g.rid, PENDING_GREETING);
     if (firstContact) {
@@ -396,7 +310,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     }
     if (this.#handedOver !== null) this.#askToPause(client);
     log(`client ${ridText(g.rid)} connected from ${addrText(socket.stream.peer)}`);
-    if (socket.closed) this.#awaitReconnect(client);
+    if (socket.closed) this.#missing.awaitReconnect(client);
     else socket.bind(client);
     this.#farewells.kick();
   }
@@ -404,7 +318,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   /**
    * Moves the connection to a new socket. Sends the greeting response, and then the kept messages.
    */
-  #rebind(client: ServerClient, socket: ServerSocket, id: number, flags: number): void {
+  #rebind(client: ServerClient, socket: ServerSocket, id: number, g: GreetingRequest): void {
     const { store, term, reactor } = this.#env;
     const replaced = client.socket;
     client.socket = null;
@@ -417,13 +331,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (client.reconnectTimer !== null) reactor.clearTimer(client.reconnectTimer);
     client.reconnectTimer = null;
     if (socket.closed) return;
-    const answer = Greeting.alloc();
-    answer.fsid = store.fsid;
-    answer.fmtVers = store.fmtVers;
-    answer.serverTerm = term;
-    answer.rid = client.rid;
-    answer.flags = flags;
-    socket.answerGreeting(id, 0, answer.bytes);
+    socket.answerGreeting(id, 0, greetingResponse(g, store, term));
     client.socket = socket;
     client.connection.attach(socket.stream);
   }
@@ -436,35 +344,6 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       onRequest: (cmd, id, payload) => this.#serve(client, connection, cmd, id, payload),
     });
     return connection;
-  }
-
-  #awaitReconnect(client: ServerClient): void {
-    const { reactor } = this.#env;
-    if (client.reconnectTimer !== null) return;
-    client.reconnectTimer = reactor.setTimer(RECONNECT_WAIT_MS, () => {
-      client.reconnectTimer = null;
-      this.#guard(() => this.#giveUp(client));
-    });
-    this.#armRecheck();
-  }
-
-  #giveUp(client: ServerClient): void {
-    // A mount sends its farewell only after its last write, so it then needs no fencing.
-    const harmless = this.#farewells.waits(client.rid);
-    if (client.rid === this.#env.rid && !harmless) return this.#ownMountIsMissing();
-    this.#env.fences.start(client.rid, client.peer.addr, "client_reconnect", harmless);
-    this.#destroy(client);
-    this.#armRecheck();
-  }
-
-  /**
-   * Handles the absence of the mount that runs this server, as when the host has lost its address.
-   * That mount is alive, and is never fenced. Another member should lead, if there is one. Otherwise
-   * the server keeps waiting.
-   */
-  #ownMountIsMissing(): void {
-    const { slots, fatal } = this.#env;
-    if (presentSlots(slots).length > 1) fatal(new FsError(EIO, "its own mount does not reach it"));
   }
 
   /**
@@ -584,12 +463,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#farewells.kick();
   }
 
-  // Farewell, fencing, reclaim (cluster §16–18)
-
-  #isMissing(rid: bigint): boolean {
-    return (this.#clients.get(rid)?.socket ?? null) === null ||
-      this.#env.fences.stateOf(rid) !== null;
-  }
+  // Farewell, recovery, reclaim (cluster §16–18)
 
   #answerFarewell(rid: bigint, id: number): void {
     const client = this.#clients.get(rid);
@@ -608,48 +482,6 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.fileLocks.recoveryFinished();
   }
 
-  #fenceUnrecovered(rids: readonly bigint[]): void {
-    const { store, fences } = this.#env;
-    if (rids.includes(this.#env.rid)) this.#ownMountIsMissing();
-    if (this.#stopping) return;
-    const addrs = new Map(store.mountedClients().map((m) => [m.rid, m.addr.addr]));
-    for (const rid of rids) {
-      if (rid !== this.#env.rid) fences.start(rid, addrs.get(rid) ?? 0, "client_recovery");
-    }
-  }
-
-  /**
-   * Reclaims the mounts that have been fenced. A failed fence request stops the server
-   * (cluster §18.3).
-   */
-  #reclaimSettled(): void {
-    if (this.#stopping || this.#reclaimBusy) return;
-    this.#reclaimBusy = true;
-    this.#reclaiming = this.#reclaimAll().catch((e) => this.#env.fatal(e));
-  }
-
-  async #reclaimAll(): Promise<void> {
-    const { fences, log } = this.#env;
-    try {
-      while (!this.#stopping) {
-        if (fences.anyErrored) throw new FsError(EIO, "a fence request failed");
-        const request = fences.nextSettled();
-        if (request === null) return;
-        await this.#reclaim(request.rid, true);
-        log(`reclaimed resources of fenced mount ${ridText(request.rid)}`);
-        fences.remove(request.rid);
-        // `onReclaimed` records the mount's end in its quorum block. Skip that for a mount that
-        // sent its farewell and was not fenced, because it may still take part in elections.
-        if (request.harmless !== true) this.#env.onReclaimed(request.rid);
-        this.recovery.clear(request.rid, PENDING_GREETING | PENDING_LOCKS);
-        this.#farewells.kick();
-        this.openMaps.serveQueued();
-      }
-    } finally {
-      this.#reclaimBusy = false;
-    }
-  }
-
   /**
    * Reclaims everything that `rid` held, and deletes its mounted-client item last (cluster §18.3).
    */
@@ -665,38 +497,6 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (client === undefined) return;
     this.#reclaimed.add(client);
     if (client.connection === null) this.#clients.delete(rid);
-  }
-
-  /**
-   * While a mount is missing, checks regularly for proof that it is dead, which ends the wait for
-   * it.
-   */
-  #armRecheck(): void {
-    if (this.#recheckTimer !== null || this.#stopping || !this.#anyoneMissed()) return;
-    this.#recheckTimer = this.#env.reactor.setTimer(RECHECK_MS, () => {
-      this.#recheckTimer = null;
-      void this.#env.lookForProofs().then(() => {
-        if (!this.#stopping) this.#guard(() => this.#recheck());
-      });
-      this.#armRecheck();
-    });
-  }
-
-  #anyoneMissed(): boolean {
-    if (!this.recovery.finished || this.#env.fences.anyPending) return true;
-    for (const client of this.#clients.values()) if (client.reconnectTimer !== null) return true;
-    return false;
-  }
-
-  #recheck(): void {
-    const { fences, knownDead } = this.#env;
-    fences.recheck();
-    this.#fenceUnrecovered(this.recovery.pendingRids().filter((rid) => knownDead(rid)));
-    for (const client of [...this.#clients.values()]) {
-      if (client.reconnectTimer === null || !knownDead(client.rid)) continue;
-      fences.start(client.rid, client.peer.addr, "client_reconnect");
-      this.#destroy(client);
-    }
   }
 
   /** Runs a timer or callback that has no caller to report to. An exception stops the server. */

@@ -34,7 +34,8 @@ import {
 import { type ClusterKey, Keyring } from "../../net/keys/keyring.ts";
 import { KeyedReactor } from "../../net/keys/reactor.ts";
 import { withoutRepeats } from "../../net/log.ts";
-import { type Grace, QuorumService } from "../../net/quorum/service.ts";
+import type { Grace } from "../../net/quorum/env.ts";
+import { QuorumService } from "../../net/quorum/service.ts";
 import { Server } from "../../net/server/server.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { compatible, ModelMount } from "./model_mount.ts";

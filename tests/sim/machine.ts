@@ -13,7 +13,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { type HostIdentity, HostRecords, type ProcessTable } from "../../fs/sys/host_record.ts";
 import { AT_SHUTDOWN, Departure, PUT_OFF_MS } from "../../net/departure.ts";
 import { recordEnded } from "../../net/ended_mounts.ts";
-import { graceOf } from "../../net/quorum/service.ts";
+import { graceOf } from "../../net/quorum/env.ts";
 import { FSID, type SimCluster } from "../helpers/sim_cluster.ts";
 import { Aborted } from "./fuse_channel.ts";
 import { SimHost } from "./host.ts";

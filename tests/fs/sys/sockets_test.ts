@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { closeFd, libc } from "../../../fs/sys/libc.ts";
 import { listenSocket, tuneTcp } from "../../../fs/sys/sockets.ts";
-import { RECONNECT_WAIT_MS } from "../../../net/server/term.ts";
+import { RECONNECT_WAIT_MS } from "../../../net/server/missing_mounts.ts";
 
 const IPPROTO_TCP = 6, TCP_KEEPIDLE = 4, TCP_USER_TIMEOUT = 18;
 
