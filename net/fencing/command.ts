@@ -65,6 +65,20 @@ export function failureText(run: string, status: number | null, words: string): 
     (words === "" ? "" : `: ${words}`);
 }
 
+/**
+ * Sends SIGTERM to timeout(1) and to its process group. If `timeout` gets the signal just after it
+ * has started the command, it exits without passing the signal on.
+ */
+function terminate(pid: number): void {
+  for (const receiver of [pid, -pid]) {
+    try {
+      Deno.kill(receiver, "SIGTERM");
+    } catch (e) {
+      if (!(e instanceof Deno.errors.NotFound)) throw e;
+    }
+  }
+}
+
 export class FenceRunner {
   #last: Promise<number | null> = Promise.resolve(null);
   readonly #outputs = new Set<Promise<void>>();
@@ -119,13 +133,16 @@ export class FenceRunner {
         stdin: "null",
         stdout: "piped",
         stderr: "null",
-        signal: stop,
       }).spawn();
+      const cancel = () => terminate(child.pid);
+      if (stop.aborted) cancel();
+      stop.addEventListener("abort", cancel);
       const output: Promise<void> = this.#listen(child.stdout, onWords)
         .catch((e) => this.log(`the output of fence command ${run} is lost: ${e}`))
         .finally(() => void this.#outputs.delete(output));
       this.#outputs.add(output);
       const { code, signal } = await child.status;
+      stop.removeEventListener("abort", cancel);
       await atMost(DRAIN_MS, output);
       if (stop.aborted) return null;
       if (signal === "SIGKILL") {

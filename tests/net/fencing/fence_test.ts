@@ -250,6 +250,25 @@ Deno.test("a command is ended when its mount proves dead, and when its server st
   }
 });
 
+Deno.test("a cancelled command ends even if timeout(1) exits without passing the signal on", async () => {
+  const root = Deno.makeTempDirSync({ prefix: "scoutfs-hook-" }), path = Deno.env.get("PATH")!;
+  const forgetful = "import os, subprocess, sys; os.setpgid(0, 0); subprocess.run(sys.argv[4:])";
+  Deno.writeTextFileSync(`${root}/timeout`, `#!/usr/bin/python3\n${forgetful}`, { mode: 0o755 });
+  Deno.env.set("PATH", `${root}:${path}`);
+  try {
+    const script = `cd ${root}; echo $$ >new; mv new pid; sleep 20; : >off`;
+    const hook = new FenceHook("sh", ["-c", script], () => {});
+    hook.publish({ rid: DEAD, ip: IP, state: "pending" } as FenceRequest, () => {});
+    await until(() => readFile(`${root}/pid`) !== null, "the command");
+    hook.withdraw(DEAD);
+    await hook.untilQuiet();
+    assert.equal(readFile(`${root}/off`), null);
+  } finally {
+    Deno.env.set("PATH", path);
+    Deno.removeSync(root, { recursive: true });
+  }
+});
+
 Deno.test("no agent hears of the slot's own address, although no interface has it", () => {
   const agent = new ManualAgent(), guarded = exceptFor(IP, agent);
   for (const [rid, ip] of [[DEAD, IP], [7n, IP + 1]] as const) {
