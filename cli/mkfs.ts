@@ -20,6 +20,7 @@ import { exactCommand } from "../fs/sys/programs.ts";
 import {
   checkDataSize,
   checkMetaSize,
+  checkMkfsParams,
   makeFilesystem,
   type QuorumSlotSetting,
   slotAddress,
@@ -215,7 +216,6 @@ async function mkfs(request: Request): Promise<void> {
   const open: BlockDevice[] = [];
   try {
     const { metaPath, dataPath, newMeta, newData, force } = request;
-    // Check the sizes before an existing image is emptied.
     if (newMeta !== undefined) checkMetaSize(Math.min(newMeta, request.maxMeta || Infinity));
     if (newData !== undefined) checkDataSize(Math.min(newData, request.maxData || Infinity));
     if (newMeta !== undefined) checkImageSize(metaPath, newMeta);
@@ -225,16 +225,14 @@ async function mkfs(request: Request): Promise<void> {
     open.push(metaClaim);
     const dataClaim = await claimTarget(dataPath, newData, force, made);
     open.push(dataClaim);
-    const meta = openTarget(metaClaim, newMeta, open);
-    const data = openTarget(dataClaim, newData, open);
     const small = request.allowSmall;
-    const metaBytes = usableSize(meta, "meta", request.maxMeta, small, request.newMeta);
-    const dataBytes = usableSize(data, "data", request.maxData, small, request.newData);
+    const metaBytes = usableSize(metaClaim, "meta", request.maxMeta, small, request.newMeta);
+    const dataBytes = usableSize(dataClaim, "data", request.maxData, small, request.newData);
     const { openSlots } = request;
     const slots = request.slots.length > 0 || openSlots !== undefined
       ? request.slots
       : [{ nr: 0, addr: LOOPBACK, port: freePort() }];
-    makeFilesystem(meta, data, {
+    const params = {
       fsid,
       uuid,
       time: now,
@@ -244,7 +242,11 @@ async function mkfs(request: Request): Promise<void> {
       slots,
       ...(openSlots === undefined ? {} : { openSlots }),
       ...(zoneBlocks === undefined ? {} : { dataAllocZoneBlocks: zoneBlocks }),
-    });
+    };
+    // Make every check before an existing image is emptied.
+    checkMkfsParams(metaClaim.name, dataClaim.name, params);
+    const meta = openTarget(metaClaim, newMeta, open);
+    makeFilesystem(meta, openTarget(dataClaim, newData, open), params);
     printSummary(request, fsid, uuid, metaBytes, dataBytes, slots);
   } catch (e) {
     for (const path of made) removeFile(path);
@@ -393,7 +395,7 @@ function usableSize(
   allowSmall: boolean,
   newBytes: number | undefined,
 ): number {
-  let size = dev.size;
+  let size = newBytes ?? dev.size;
   if (limit > size) {
     printLine(
       `Device size limit of ${formatSize(limit)} for ${which} device is greater than ${

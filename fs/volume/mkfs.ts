@@ -120,9 +120,7 @@ export function makeFilesystem(meta: Device, data: Device, params: MkfsParams): 
   const totalMeta = Math.floor(params.metaBytes / LG_SIZE);
   const totalData = Math.floor(params.dataBytes / SM_SIZE);
   assert(params.uuid.length === UUID_BYTES, "a uuid has 16 bytes");
-  checkDeviceLimit(meta.name, params.metaBytes, "; limit it with -m 8191T");
-  checkDeviceLimit(data.name, params.dataBytes, "; limit it with -d 8191T");
-  checkParams(params, totalData);
+  checkMkfsParams(meta.name, data.name, params);
   assert(params.metaBytes <= meta.size && params.dataBytes <= data.size, "sizes exceed devices");
 
   wipeSignatures(meta, params.metaBytes);
@@ -228,8 +226,12 @@ function checkSize(which: string, bytes: number, least: number): void {
   );
 }
 
-function checkParams(params: MkfsParams, totalData: number): void {
+/** Throws FsError if `params` cannot make a sound volume on the devices with these names. */
+export function checkMkfsParams(meta: string, data: string, params: MkfsParams): void {
   const refuse = (message: string) => new FsError(EINVAL, message);
+  const totalData = Math.floor(params.dataBytes / SM_SIZE);
+  checkDeviceLimit(meta, params.metaBytes, "; limit it with -m 8191T");
+  checkDeviceLimit(data, params.dataBytes, "; limit it with -d 8191T");
   if (params.fmtVers < FMT_VERS_MIN || params.fmtVers > FMT_VERS_MAX) {
     throw refuse(
       `format-version ${params.fmtVers} is outside supported range of ${FMT_VERS_MIN}-${FMT_VERS_MAX}`,

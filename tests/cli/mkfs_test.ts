@@ -88,6 +88,18 @@ testUnless(
   },
 );
 
+Deno.test("a refused mkfs -f leaves existing images as they were", async () => {
+  const dir = await Deno.makeTempDir(), images = [`${dir}/meta`, `${dir}/data`];
+  try {
+    for (const image of images) await Deno.writeTextFile(image, "kept");
+    const r = await mkfs("-f", "--size", "1G", "-z", "5", ...images);
+    assert.match(r.err, /data-alloc-zone-blocks 5 must be between/);
+    assert.deepEqual(images.map((image) => Deno.statSync(image).size), [4, 4]);
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
 Deno.test("images get the size that was typed, also behind a symbolic link", async () => {
   const dir = await Deno.makeTempDir();
   try {
