@@ -2,6 +2,7 @@
 
 import { root } from "../house/imports.ts";
 import { isIn, testFiles } from "../runner/selection.ts";
+import type { KernelVersion } from "./debian.ts";
 import { EMULATED, type Machine, USER_MODE } from "./machines.ts";
 
 /** Beginnings of paths below `tests/`. All tests of these folders use real mounts. */
@@ -22,7 +23,11 @@ const CORE = [
 /** The mounts of these files must tell which call of a program waits, which only a PC shows them. */
 const NEED_PC = ["mount/offline_test", "cluster/waiting_test", "cluster/file_locks_test"];
 
-export const machineFor = (file: string): Machine => isIn(NEED_PC, file) ? EMULATED : USER_MODE;
+/** These files discard through loop devices, which User-Mode Linux 5.10.46 cannot do. */
+const DISCARD = ["mount/trim_test", "cluster/damage_test"];
+
+export const machineFor = (file: string, version: KernelVersion): Machine =>
+  isIn(NEED_PC, file) || version === "5.10" && isIn(DISCARD, file) ? EMULATED : USER_MODE;
 
 const usesMount = (file: string): boolean =>
   isIn(MOUNTING, file) ||

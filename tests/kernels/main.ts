@@ -50,11 +50,11 @@ async function runTests(args: readonly string[]): Promise<number> {
   }
   const files = candidates.filter((f) => words.length === 0 || words.some((w) => f.includes(w)));
   const choose = emulates ? () => EMULATED : machineFor;
+  const kernels = versions.length > 0 ? versions : KERNEL_VERSIONS;
   ensurePackages([
-    ...files.flatMap((file) => choose(file).packages),
+    ...files.flatMap((file) => kernels.flatMap((version) => choose(file, version).packages)),
     ...wantsCore ? FIRST_PACKAGES : TEST_PACKAGES,
   ]);
-  const kernels = versions.length > 0 ? versions : KERNEL_VERSIONS;
   return await runSuite(kernels, files, choose, interruption()) ? 0 : 1;
 }
 

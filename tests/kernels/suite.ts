@@ -63,14 +63,14 @@ function cellOf(progress: Progress, test: string): string {
 export async function runSuite(
   versions: readonly KernelVersion[],
   files: readonly string[],
-  machineFor: (file: string) => Machine,
+  machineFor: (file: string, version: KernelVersion) => Machine,
   stop: AbortSignal,
 ): Promise<boolean> {
   const progress = new Progress("kernels");
   const began = new Date().toISOString().replaceAll(":", "");
   const failures = new Failures(`${root}build/failures/${began}`);
   const runsOf = (file: string): Run[] =>
-    versions.map((version) => ({ version, machine: machineFor(file), file }));
+    versions.map((version) => ({ version, machine: machineFor(file, version), file }));
   const runs = files.flatMap(runsOf);
   const open = () => runs.filter((r) => progress.stateOf(nameOf(r)) !== "passed");
   const queue = open();
@@ -95,9 +95,10 @@ export async function runSuite(
   );
   printRow(versions.map((version) => `Linux ${version}`), "file");
   for (const file of files) {
+    const machines = new Set(runsOf(file).map(({ machine }) => machine.name));
     printRow(
       runsOf(file).map((run) => cellOf(progress, nameOf(run))),
-      `${file} (${machineFor(file).name})`,
+      `${file} (${[...machines].join(", ")})`,
     );
   }
   console.log(`${runs.length - open().length} of ${runs.length} runs of a file have passed`);
