@@ -1,7 +1,8 @@
 /**
  * Knows whether a server answers, so that its callers do not each have to find out. There is one
- * `Liveness` for each bucket, each directory target and each filesystem of an import's source. Every
- * request and every system call on such a server runs in `Liveness.call`.
+ * `Liveness` for each bucket, each directory target, each tape drive and each filesystem of an
+ * import's source. Every request and every system call on such a server runs in `Liveness.call`,
+ * except the commands of a drive that has given no reason for doubt (targets/tape/st.ts).
  *
  * A call that takes long proves nothing, since the server may be busy with it. So a slow call only
  * starts a *probe*: a small request that a working server answers at once. If the probe gets no
@@ -35,13 +36,16 @@ const systemTimer: StartTimer = (ms, fire) => {
 };
 
 export interface LivenessOptions {
-  /** Resolves on any answer of the server, even an error. Rejects if the server cannot be reached. */
-  probe(signal: AbortSignal): Promise<unknown>;
   /**
-   * True for a filesystem. Its quick answers may come from this host's caches, so they do not show
-   * that the server lives. And its calls cannot be aborted: each keeps a thread until it returns.
+   * Resolves on any answer of the server, even an error. Rejects if the server cannot be reached.
+   * A server that does one thing at a time has no probe, and is silent only while a call is overdue.
    */
-  readonly isFilesystem: boolean;
+  readonly probe?: (signal: AbortSignal) => Promise<unknown>;
+  /**
+   * True if the calls are system calls. Their quick answers may come from this host's caches, so they do not show
+   * that the server lives. And they cannot be aborted: each keeps a thread until it returns.
+   */
+  readonly isInKernel: boolean;
   /**
    * Called when a probe is late. The caller can then have its other servers probed, so that servers
    * behind one broken link cost one timeout in all.
@@ -147,7 +151,7 @@ export class Liveness implements Disposable {
       this.#calls.add(call);
       Promise.try(work).then((result) => {
         end();
-        if (call.waitedMs > 0 || !this.options.isFilesystem) this.#noteAnswer();
+        if (call.waitedMs > 0 || !this.options.isInKernel) this.#noteAnswer();
         if (call.giveUp === null) options.discard?.(result);
         else resolve(result);
       }, (e) => {
@@ -161,7 +165,7 @@ export class Liveness implements Disposable {
     call.waitedMs += this.#tickMs;
     if (call.waitedMs >= call.deadlineMs) {
       const error = noReply(call.waitedMs);
-      if (this.options.isFilesystem) this.#overdue.set(call, error);
+      if (this.options.isInKernel) this.#overdue.set(call, error);
       return call.giveUp?.(error);
     }
     call.timer = this.#startTimer(this.#tickMs, () => this.#tick(call));
@@ -194,9 +198,10 @@ export class Liveness implements Disposable {
 
   /** Begins to probe the server, unless it is being probed. */
   probe(): void {
-    if (this.#probing !== null || this.#isDisposed) return;
+    const { probe, onLateProbe } = this.options;
+    if (probe === undefined || this.#probing !== null || this.#isDisposed) return;
     const probing = this.#probing = new DisposableStack(), answers = this.#answers;
-    const ending = new AbortController(), { onLateProbe } = this.options;
+    const ending = new AbortController();
     probing.defer(() => ending.abort());
     if (this.#silence === null && onLateProbe !== undefined) {
       probing.use(this.#startTimer(this.#tickMs / 2, onLateProbe));
@@ -215,7 +220,7 @@ export class Liveness implements Disposable {
       probing.dispose();
       if (!this.#isDisposed) this.#pause(failure === null && this.#silence !== null);
     };
-    Promise.try(() => this.options.probe(ending.signal)).then(
+    Promise.try(() => probe(ending.signal)).then(
       () => ended(null),
       (cause) => ended(new SilenceError("it cannot be reached", { cause })),
     );

@@ -1,7 +1,8 @@
 /**
  * Remembers which targets have recently failed a read, so that readers try these targets last.
- * Otherwise every file would wait for the timeouts of a silent server before it was read from
- * another copy.
+ * Otherwise every file would wait for the retries of a server that throttles or returns errors,
+ * before it was read from another copy. A silent target needs no such care, since its calls fail at
+ * once (liveness.ts).
  *
  * Invariant: an outage only changes the order of the copies. No copy is skipped because of it.
  */

@@ -3,7 +3,6 @@
  * use this file to open the volume, the targets and the spool.
  */
 
-import { dirname } from "node:path";
 import type { ArchiveEnv } from "../base/env.ts";
 import type { Monitor } from "../base/monitor.ts";
 import { AgentProgress } from "../base/progress.ts";
@@ -25,22 +24,13 @@ import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
 import type { CommandContext } from "./context.ts";
+import { placeOf } from "./places.ts";
+import { uidOf } from "./users.ts";
 import { systemWallClock } from "./wall_clock.ts";
 
 export interface HostEnv extends ArchiveEnv, AsyncDisposable {
   readonly config: Config;
   readonly volume: MountedVolume;
-}
-
-/**
- * The time that `requireOutside` waits for a path. The volume has just answered, so a path that
- * hangs for this long must be on another filesystem.
- */
-const PLACE_DEADLINE_MS = 3000;
-
-export function uidOf(name: string): number | null {
-  const { success, stdout } = new Deno.Command("id", { args: ["-u", "--", name] }).outputSync();
-  return success ? Number(new TextDecoder().decode(stdout)) : null;
 }
 
 export function configBytes(path: string): Uint8Array {
@@ -57,13 +47,10 @@ export function configBytes(path: string): Uint8Array {
 export const readConfig = (path: string, users: UserLookup = uidOf): Config =>
   parseConfig(path, configBytes(path), users);
 
-/** Returns the device number of `path`, or of its nearest ancestor that exists. */
-const deviceOf = (path: string): Promise<number> =>
-  Deno.stat(path).then(({ dev }) => dev, () => deviceOf(dirname(path)));
-
 /**
  * Throws if the spool, the index, a target or a key is on the volume's `device`. `parseConfig` only
- * compares paths, and so misses symbolic links and bind mounts.
+ * compares paths, and so misses symbolic links and bind mounts. The volume has just answered, so a
+ * path that hangs must be on another filesystem.
  */
 export async function requireOutside({ spool, index, targets }: Config, device: number) {
   const places = new Map([["spool", spool]]);
@@ -74,12 +61,11 @@ export async function requireOutside({ spool, index, targets }: Config, device: 
     if (t.encrypt) places.set(`the key of target ${name}`, t.encrypt);
   }
   const checks = places.entries().map(async ([what, path]) => {
-    if (await deviceOf(path) === device) {
+    if ((await placeOf(path))?.device === device) {
       throw new FsError(EINVAL, `${what}: ${path} ${IN_THE_VOLUME}`);
     }
   });
-  const late = Promise.withResolvers<void>(), timer = setTimeout(late.resolve, PLACE_DEADLINE_MS);
-  await Promise.race([Promise.all(checks), late.promise]).finally(() => clearTimeout(timer));
+  await Promise.all(checks);
 }
 
 /**

@@ -12,6 +12,7 @@ import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "../../archive/host/env.ts";
+import { realPathsOf } from "../../archive/host/places.ts";
 import { temporarySpool } from "./export_spool.ts";
 import { OutputFile } from "./output_file.ts";
 import { type ListOption, spellingsOf, withListed } from "./path_list.ts";
@@ -36,9 +37,11 @@ const realPathOfNew = (path: string): string =>
     ? realPath(path)
     : join(realPathOfNew(dirname(path)), basename(path));
 
-function requireOutsideTargets({ targets }: Config, path: string): void {
-  for (const [name, target] of targets) {
-    if ("directory" in target && isWithin(realPathOfNew(path), realPath(target.directory))) {
+async function requireOutsideTargets({ targets }: Config, path: string): Promise<void> {
+  const directories = new Map<string, string>();
+  for (const [name, t] of targets) if ("directory" in t) directories.set(name, t.directory);
+  for (const [name, directory] of await realPathsOf(directories)) {
+    if (isWithin(realPathOfNew(path), directory)) {
       throw new FsError(EINVAL, `${path} is in target ${name}: export to another place`);
     }
   }
@@ -81,7 +84,7 @@ export async function exportTo(
   }
   const paths = listed.map((path) => archivedPath(config, path));
   for (const path of [options.to, options.tar, options.sums]) {
-    if (path !== undefined && path !== "-") requireOutsideTargets(config, path);
+    if (path !== undefined && path !== "-") await requireOutsideTargets(config, path);
   }
   // Only root can use the configured spool and index. Other users get a temporary spool, and so
   // does root with --spool.

@@ -12,7 +12,8 @@ import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { exists, removeFile } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { type HostEnv, openEnv, readConfig, uidOf } from "../../archive/host/env.ts";
+import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
+import { uidOf } from "../../archive/host/users.ts";
 import type { DryRun, Report } from "./report.ts";
 import { whyHiddenLater } from "./target_place.ts";
 

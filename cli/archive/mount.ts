@@ -34,7 +34,7 @@ export async function mountPast(configPath: string, directory: string, options: 
   }
   returnLargeBuffers();
   const monitor = new Monitor(daemonLog()), bytes = configBytes(configPath);
-  const config = configOfPast(configPath, bytes, monitor);
+  const config = await configOfPast(configPath, bytes, monitor);
   await removeDeadMount(directory);
   checkMountable(directory);
   const real = realPath(directory);

@@ -16,7 +16,8 @@ import { ENOENT } from "../../format/errno.ts";
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { openTargets, readConfig, uidOf } from "../../archive/host/env.ts";
+import { openTargets, readConfig } from "../../archive/host/env.ts";
+import { uidOf } from "../../archive/host/users.ts";
 import { timeText } from "./progress.ts";
 import type { Report } from "./report.ts";
 

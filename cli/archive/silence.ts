@@ -18,7 +18,7 @@ export const SILENT_REASON = {
   text: "a node does not answer, so nothing is released: run `scoutfs status`",
 } as const;
 
-async function endsWithin(work: Promise<unknown>, ms: number): Promise<boolean> {
+export async function endsWithin(work: Promise<unknown>, ms: number): Promise<boolean> {
   const { promise: late, resolve } = Promise.withResolvers<false>();
   const timer = setTimeout(() => resolve(false), ms);
   return await Promise.race([work.then(() => true), late]).finally(() => clearTimeout(timer));

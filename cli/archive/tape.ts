@@ -23,6 +23,7 @@ import { invalidValue, UsageError } from "../terminal/command.ts";
 import { asSeenFromHere, readConfig } from "../../archive/host/env.ts";
 import { amountText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
+import { endsWithin } from "./silence.ts";
 import { systemWallClock } from "../../archive/host/wall_clock.ts";
 
 export interface TapeOptions extends DryRun {
@@ -55,6 +56,9 @@ function chosen(path: string, all: Map<string, TapeSettings>, name?: string) {
   return name ?? names[0];
 }
 
+/** How long `tape list` waits for the library, so that the command ends within half a minute. */
+const LIBRARY_MS = 25_000;
+
 const PLACES = { drive: "drive", slot: "slot", mail: "mail slot" };
 
 const row = (barcode: string, state: string, place: string, rest: string): string =>
@@ -62,11 +66,25 @@ const row = (barcode: string, state: string, place: string, rest: string): strin
 
 function listRow(
   { barcode, state, place, packs, bytes, written, trouble }: ListedCartridge,
+  nowhere: string,
 ): string {
   const living = amountText({ files: packs, bytes }, "pack");
   const dead = written > bytes ? `, ${Math.round(100 - 100 * bytes / written)}% removed` : "";
-  const where = place === null ? "outside" : `${PLACES[place.kind]} ${place.nr}`;
+  const where = place === null ? nowhere : `${PLACES[place.kind]} ${place.nr}`;
   return row(barcode, state, where, `${living}${dead}${trouble === null ? "" : `; ${trouble}`}`);
+}
+
+/** Lists the cartridges. If the library does not answer, lists those of the records. */
+async function list(report: Report, admin: TapeAdmin): Promise<void> {
+  const asking = admin.list(), hasAnswer = await endsWithin(asking, LIBRARY_MS);
+  report.result(null, row("BARCODE", "STATE", "PLACE", "CONTENTS"));
+  for (const cartridge of hasAnswer ? await asking : await admin.list({ asksLibrary: false })) {
+    if (hasAnswer) report.result(cartridge, listRow(cartridge, "outside"));
+    else report.result({ ...cartridge, place: undefined }, listRow(cartridge, "unknown"));
+  }
+  if (hasAnswer) return;
+  const why = `no reply for ${LIBRARY_MS / 1000} s: it is busy, or has failed`;
+  report.problem(`the library has not said where its cartridges are: ${why}`);
 }
 
 async function perform(
@@ -77,11 +95,8 @@ async function perform(
   { reuse = false, dryRun = false }: TapeOptions,
 ): Promise<void> {
   if (verb === "label") return await admin.label(barcodes, reuse);
-  if (verb === "list") {
-    const cartridges = await admin.list();
-    report.result(null, row("BARCODE", "STATE", "PLACE", "CONTENTS"));
-    for (const cartridge of cartridges) report.result(cartridge, listRow(cartridge));
-  } else if (verb === "save") {
+  if (verb === "list") return await list(report, admin);
+  if (verb === "save") {
     const saved = await admin.save(),
       done = `${dryRun ? "would write" : "wrote"} the catalog to tape`;
     report.result({ saved }, saved ? done : "the catalog is on tape already");

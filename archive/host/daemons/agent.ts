@@ -20,7 +20,8 @@ import { mountAt } from "../../../fs/sys/mount_table.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
 import { CopyInForce } from "../config_in_force.ts";
 import { ConfigWatch } from "./config_watch.ts";
-import { configBytes, openEnv, uidOf } from "../env.ts";
+import { configBytes, openEnv } from "../env.ts";
+import { uidOf, withUsers } from "../users.ts";
 import { QuestionService } from "../sockets/question_server.ts";
 import { Reloader, requireOneTapeHost } from "./reload.ts";
 import { RequestCalls } from "../sockets/request_server.ts";
@@ -131,7 +132,7 @@ export class AgentDaemon implements Disposable {
     // Open the socket before logging "serving", since whoever reads that line may ask at once.
     await socket?.opened;
     const reloading = this.#watch.run(env.clock, async (bytes, isAsked) => {
-      const next = parseConfig(this.#path, bytes, uidOf);
+      const next = await withUsers((users) => parseConfig(this.#path, bytes, users));
       await reloader.take(next, isAsked, () => this.#moveMetrics(next.metrics));
       [this.config, this.#bytes] = [next, bytes];
       questions.config = this.#forQuestions();

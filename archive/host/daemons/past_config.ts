@@ -3,10 +3,10 @@
  * folders.
  *
  * Invariant: the checks of paths and targets are asynchronous and have deadlines, since the mount
- * must keep serving during a reload. Looking up the users that rules name does block.
+ * must keep serving during a reload. So is the lookup of the users that rules name.
  */
 
-import { basename, dirname, join, resolve } from "node:path";
+import { resolve } from "node:path";
 import { packsOn } from "../../stored/copies/listing.ts";
 import { unreadable } from "../../base/first_readable.ts";
 import type { Monitor } from "../../base/monitor.ts";
@@ -17,36 +17,31 @@ import { limitsStaging } from "../../base/policy/policy.ts";
 import { isWithin } from "../../transfer/history/paths.ts";
 import { findSources } from "../../stored/state/sources.ts";
 import { ConfigWatch } from "./config_watch.ts";
-import { type HostEnv, uidOf } from "../env.ts";
+import type { HostEnv } from "../env.ts";
+import { realPathsOf } from "../places.ts";
+import { withUsers } from "../users.ts";
 import { OpenTargets } from "../open_targets.ts";
 import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 
 const NO_USER = -1;
-/**
- * The time allowed for checking a path or a target. If a path cannot be resolved in time, it is
- * checked as it was written. If a target does not answer in time, it is assumed to have no packs.
- */
-const DEADLINE_MS = 3000;
-
-function orAfterDeadline<T>(answer: Promise<T>, otherwise: T): Promise<T> {
-  const late = Promise.withResolvers<T>();
-  const timer = setTimeout(() => late.resolve(otherwise), DEADLINE_MS);
-  return Promise.race([answer, late.promise]).finally(() => clearTimeout(timer));
-}
 
 /**
  * Parses the configuration, and tolerates unknown users in its rules. This mount uses the rules
  * only for `stage_per_day`, and its host need not know all users.
  */
-export function configOfPast(path: string, bytes: Uint8Array, monitor: Monitor): Config {
+export async function configOfPast(path: string, bytes: Uint8Array, monitor: Monitor) {
   const config = parseConfig(path, bytes, () => NO_USER);
   if (!limitsStaging(config.policy)) return config;
-  return parseConfig(path, bytes, (name) => {
-    const uid = uidOf(name);
-    if (uid === null) monitor.log(`warning: user '${name}' is unknown here: no rule matches by it`);
-    return uid ?? NO_USER;
-  });
+  return await withUsers((uidOf) =>
+    parseConfig(path, bytes, (name) => {
+      const uid = uidOf(name);
+      if (uid === null) {
+        monitor.log(`warning: user '${name}' is unknown here: no rule matches by it`);
+      }
+      return uid ?? NO_USER;
+    })
+  );
 }
 
 /**
@@ -55,17 +50,14 @@ export function configOfPast(path: string, bytes: Uint8Array, monitor: Monitor):
  * answers.
  */
 export async function requireApart({ mount, spool, index, targets }: Config, point: string) {
-  const places = new Map([["the volume", mount], ["the spool", spool], ["the index", index]]);
+  const places = new Map([["the spool", spool], ["the index", index]]);
   for (const [name, target] of targets) {
     if ("directory" in target) places.set(`target ${name}`, target.directory);
     if ("drives" in target) places.set(`the records of target ${name}`, target.records);
     if (target.encrypt) places.set(`the key of target ${name}`, target.encrypt);
   }
-  const realOf = (path: string): Promise<string> =>
-    Deno.realPath(path).catch(async () => join(await realOf(dirname(path)), basename(path)));
-  for (const [what, path] of places) {
-    // Do not resolve the volume's path, because the volume may hang.
-    const real = path === mount ? path : await orAfterDeadline(realOf(path), path);
+  // Do not resolve the volume's path, because the volume may hang.
+  for (const [what, real] of [["the volume", mount], ...await realPathsOf(places)]) {
     if (point === "/" || isWithin(real, point)) {
       throw new FsError(EINVAL, `mount point ${point}: it would cover ${what}`);
     }
@@ -86,8 +78,7 @@ async function requireDrained(leftOut: Iterable<Target>): Promise<void> {
   for (const target of leftOut) {
     // If a target does not answer, allow the configuration to omit it. Such a target serves no
     // reader anyway, and its failure may be the reason for the change.
-    const isInUse = hasPacks(target).catch((e) => unreadable(e) && false);
-    if (!await orAfterDeadline(isInUse, false)) continue;
+    if (!await hasPacks(target).catch((e) => unreadable(e) && false)) continue;
     const advice = "drain it first, or send SIGHUP to do without them";
     throw new FsError(EINVAL, `target ${target.name} is left out, and has packs: ${advice}`);
   }
@@ -105,7 +96,7 @@ export function followConfig(
 ): Promise<never> {
   const open = new OpenTargets(env), { monitor, config: { mount } } = env;
   return new ConfigWatch(resolve(path), bytes, monitor).run(env.clock, async (bytes, isAsked) => {
-    const config = configOfPast(path, bytes, monitor);
+    const config = await configOfPast(path, bytes, monitor);
     if (config.mount !== mount) {
       throw new FsError(EINVAL, `mount: it stays ${mount} until the past is mounted again`);
     }

@@ -8,8 +8,6 @@
 import { packStatus } from "../../service/status/pack_status.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import type { Configured } from "../../base/env.ts";
-import { TargetError } from "../../base/errors.ts";
-import type { Target } from "../../base/target.ts";
 import { runningAgents } from "../../stored/state/roster.ts";
 import type { Config } from "../../base/policy/config.ts";
 import type { Archive } from "../../stored/state/home.ts";
@@ -18,12 +16,6 @@ import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { type HostEnv, requireOutside } from "../env.ts";
 import { OpenTargets } from "../open_targets.ts";
-
-/**
- * The time allowed for checking a new or changed target. A target that hangs must not block the
- * next reload.
- */
-const CHECK_MS = 30_000;
 
 /**
  * Throws if there is a tape target, `keeper` is not set, and an agent runs on another host. A
@@ -37,15 +29,6 @@ export async function requireOneTapeHost(archive: Archive): Promise<void> {
   if (other === undefined) return;
   const advice = `on all nodes, set keeper = "HOST" to the host with the tapes of ${tape.name}`;
   throw new FsError(EINVAL, `an agent runs on ${other.host} too: ${advice}`);
-}
-
-async function requireUsable(archive: Archive, target: Target): Promise<void> {
-  if (target instanceof ElsewhereTarget) return;
-  const late = Promise.withResolvers<never>();
-  const silence = new TargetError(target.name, "unavailable", "it does not answer");
-  const timer = setTimeout(() => late.reject(silence), CHECK_MS);
-  await Promise.race([requireOwned(archive, target.name), late.promise])
-    .finally(() => clearTimeout(timer));
 }
 
 /**
@@ -90,7 +73,9 @@ export class Reloader implements AsyncDisposable {
     await this.#open.replace(config, async (next, changed) => {
       const archive = { ...this.archive, ...next };
       await requireOneTapeHost(archive);
-      for (const target of changed) await requireUsable(archive, target);
+      for (const target of changed) {
+        if (!(target instanceof ElsewhereTarget)) await requireOwned(archive, target.name);
+      }
       await lastStep();
     });
     for (const name of leftOut) monitor.leaveOut(name);

@@ -105,7 +105,7 @@ export class SourceCalls {
     const key = `${device} ${target}`;
     if (!this.#known.has(key)) {
       const probe = () => this.#probe(target);
-      this.#known.set(key, new Liveness({ probe, isFilesystem: true, deadlineMs, startTimer }));
+      this.#known.set(key, new Liveness({ probe, isInKernel: true, deadlineMs, startTimer }));
     }
     return this.#known.get(key)!;
   }

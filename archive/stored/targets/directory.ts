@@ -225,7 +225,7 @@ export class DirectoryTarget implements RemovableTarget {
     this.#threads = new Slots(Math.max(1, Math.floor(SHARED_THREADS / directories) - 1));
     this.liveness = new Liveness({
       probe: () => this.#probe(),
-      isFilesystem: true,
+      isInKernel: true,
       onLateProbe,
       deadlineMs,
     });

@@ -49,7 +49,7 @@ export class ModelServer {
       const onLateProbe = () => probes.forEach((probe) => probe());
       const made = new Liveness({
         probe,
-        isFilesystem: this.isFilesystem,
+        isInKernel: this.isFilesystem,
         startTimer,
         onLateProbe,
       });

@@ -204,7 +204,7 @@ export class S3Connection implements Disposable {
     this.address = bucketAddress(settings);
     this.liveness = new Liveness({
       probe: (signal) => this.#probe(signal),
-      isFilesystem: false,
+      isInKernel: false,
       onLateProbe: env.onLateProbe,
       deadlineMs: retryLimits.deadlineMs,
     });

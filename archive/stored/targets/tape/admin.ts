@@ -33,7 +33,7 @@ export interface ListedCartridge {
   readonly barcode: string;
   /** `unknown` means that the cartridge is in the library, but not in the records. */
   readonly state: Cartridge["state"] | "empty" | "unread" | "unknown";
-  /** Null if the cartridge is outside the library, or if there is no library. */
+  /** Null if the cartridge is outside the library, or if no library was asked. */
   readonly place: Pick<Element, "kind" | "nr"> | null;
   /** The number of packs on the cartridge that have not been removed. */
   readonly packs: number;
@@ -144,8 +144,9 @@ export class TapeAdmin {
     throw new TapeError("name the cartridges: without a changer no barcodes are read");
   }
 
-  async list(): Promise<ListedCartridge[]> {
-    const { aside, records } = this.cartridgeSet, inventory = await this.#inventory();
+  async list({ asksLibrary = true } = {}): Promise<ListedCartridge[]> {
+    const { aside, records } = this.cartridgeSet;
+    const inventory = asksLibrary ? await this.#inventory() : new Map<string, Element>();
     const faults = aside.faults(), disabled = aside.disabled();
     const known = new Map((records.exist() ? records.cartridges() : []).map((c) => [c.barcode, c]));
     return [...new Set([...known.keys(), ...inventory.keys()])].sort().map((barcode) => {

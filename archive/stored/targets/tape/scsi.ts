@@ -31,6 +31,8 @@ export interface ScsiDevice {
   readonly path: string;
   readonly fd: number;
   readonly call: SystemCalls;
+  /** Called when the kernel has given up a command, to which the device has not answered. */
+  onUnanswered?(): void;
 }
 
 interface ScsiTransfer {
@@ -45,7 +47,7 @@ interface ScsiTransfer {
  * the command in error messages.
  */
 export async function send(
-  { path, fd, call }: ScsiDevice,
+  { path, fd, call, onUnanswered }: ScsiDevice,
   verb: string,
   bytes: readonly number[],
   { into, from, isSlow }: ScsiTransfer = {},
@@ -79,6 +81,7 @@ export async function send(
   if (status === CHECK_CONDITION ? sense[0] !== 0 : status === 0 && hostStatus === 0) {
     return parseSense(sense);
   }
+  onUnanswered?.();
   const why = `it has not answered (status ${status}, host status ${hostStatus})`;
   throw new DeviceError("moment", cannot(why));
 }

@@ -10,12 +10,16 @@
  * - Only a non-rewinding tape device is opened, and closing it writes nothing.
  * - A drive that `open` has returned to root is reserved for this host, if it supports
  *   reservations.
+ * - A command keeps its long timeout (scsi.ts), since a drive that is busy with its tape cannot be
+ *   told from a dead one. But opening a drive has a short deadline, and so has every call after a
+ *   command that got no answer. While such a call is overdue, the drive fails at once.
  */
 
 import { EBUSY, EIO, ENOSPC, EPERM, EROFS, strerror } from "../../../../format/errno.ts";
 import { callInThread } from "../../../../fs/sys/call_threads.ts";
 import { O_RDONLY, O_RDWR } from "../../../../fs/sys/libc.ts";
 import { callHere, type SystemCalls } from "../../../../fs/sys/system_calls.ts";
+import { Liveness, SilenceError, type StartTimer } from "../../../base/liveness.ts";
 import { deviceNumbers, identityOf, openDevice } from "./device.ts";
 import {
   DeviceError,
@@ -47,6 +51,12 @@ const MODE_BYTES = 12, WRITE_PROTECTED = 0x80;
 const MOST_ATTENTIONS = 10;
 /** The sense codes of a drive that is not ready yet, but will become ready by itself. */
 const BECOMING_READY = [0x0400, 0x0401, 0x0404, 0x0407, 0x3e00];
+
+/**
+ * The deadline for a call that does not move the tape. The makers allow such commands a minute, and
+ * a drive answers them even while it loads or calibrates a cartridge.
+ */
+const ANSWER_MS = 180_000;
 
 const commandOf = (
   op: number,
@@ -83,7 +93,29 @@ async function release(drive: ScsiDevice): Promise<void> {
 }
 
 export class StDrive implements Drive {
-  constructor(readonly path: string, private readonly call: SystemCalls = callInThread) {}
+  readonly #liveness: Liveness;
+
+  constructor(
+    readonly path: string,
+    private readonly call: SystemCalls = callInThread,
+    startTimer?: StartTimer,
+  ) {
+    this.#liveness = new Liveness({ isInKernel: true, startTimer });
+  }
+
+  /** Makes a call that a working drive answers promptly. */
+  readonly #promptly: SystemCalls = (name, args) => {
+    // Close the descriptor even if the drive is silent, but do not wait for that.
+    const closed = name === "close" ? this.call(name, args) : null;
+    return this.#liveness.call(() => closed ?? this.call(name, args), {
+      deadlineMs: ANSWER_MS,
+      discard: (fd) => name === "openat" && fd >= 0 && void this.call("close", [fd]),
+    }).catch((e: unknown) => {
+      if (!(e instanceof SilenceError)) throw e;
+      if (closed !== null) return 0;
+      throw new DeviceError("drive", `${this.path} does not answer: ${e.message}`);
+    });
+  };
 
   lockName(): string {
     const [major, minor] = deviceNumbers(this.path);
@@ -127,9 +159,9 @@ export class StDrive implements Drive {
     } catch (e) {
       throw e instanceof TapeError ? new DeviceError("drive", e.message) : e;
     }
-    let fd = await openDevice(call, path, O_RDWR);
-    if (fd === -EROFS) fd = await openDevice(call, path, O_RDONLY);
-    if (fd >= 0) return new OpenSt(path, fd, call);
+    let fd = await openDevice(this.#promptly, path, O_RDWR);
+    if (fd === -EROFS) fd = await openDevice(this.#promptly, path, O_RDONLY);
+    if (fd >= 0) return new OpenSt(path, fd, call, this.#promptly);
     if (fd === -EBUSY) {
       throw new DeviceError("drive", `${path} is in use by another program`, EBUSY);
     }
@@ -151,7 +183,15 @@ class OpenSt implements OpenDrive {
    */
   #isPastWarning = false;
 
-  constructor(readonly path: string, public fd: number, readonly call: SystemCalls) {}
+  /** `promptly` replaces `call` once a command has got no answer. */
+  constructor(
+    readonly path: string,
+    public fd: number,
+    public call: SystemCalls,
+    private readonly promptly: SystemCalls,
+  ) {}
+
+  readonly onUnanswered = () => void (this.call = this.promptly);
 
   async readiness(): Promise<"ready" | "loading" | "empty"> {
     const verb = "get ready", test = () => send(this, verb, commandOf(OP.TEST_UNIT_READY));

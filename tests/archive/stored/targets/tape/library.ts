@@ -1,6 +1,7 @@
 /** A tape library in memory: model drives behind a model of `st`, a changer, and the host's locks. */
 
 import { DatabaseSync } from "node:sqlite";
+import type { StartTimer } from "../../../../../archive/base/liveness.ts";
 import {
   type Changer,
   type Drive,
@@ -49,6 +50,8 @@ export class ModelLibrary {
   scan = (barcode: string, _kind: Element["kind"]): string => barcode;
   /** The numbers of slots whose magazine is out. They are reported as empty. */
   readonly unreachable = new Set<number>();
+  /** Set it to run the deadlines of the drives in virtual time. */
+  startTimer: StartTimer | undefined;
   onMove = (_from: Element, _to: Element, _cartridge: Cartridge | null): void => {};
   /** Asked before each move: it returns the sense of a refusal, such as `Not Ready 04 83`. */
   refusal: (from: Element, to: Element) => string | null = () => null;
@@ -152,7 +155,7 @@ export class ModelLibrary {
           if (drive.isGone) throw new TapeError(`${path}: No such file or directory`);
           return path;
         };
-        const st = new StDrive(path, this.devices[nr].callsOf(step, onEnd));
+        const st = new StDrive(path, this.devices[nr].callsOf(step, onEnd), this.startTimer);
         st.lockName = lockName;
         return {
           ...{ path, lockName, open: () => open.call(st), isLoading: () => isLoading.call(st) },

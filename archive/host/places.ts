@@ -1,0 +1,54 @@
+/**
+ * Finds out where the paths of a configuration lead, for the checks that keep the volume, the
+ * targets and an export apart. A path may be on a file server that hangs, and that must hold up
+ * neither a command nor a reload.
+ *
+ * Invariant: a path that hangs occupies one thread, however often it is asked for.
+ */
+
+import { basename, dirname, join } from "node:path";
+
+const DEADLINE_MS = 3000;
+
+export interface Place {
+  /** The path without symbolic links. Its last components need not exist. */
+  readonly real: string;
+  /** The device number of the path, or of its nearest ancestor that exists. */
+  readonly device: number;
+}
+
+/** The lookups whose calls have not returned yet. Each resolves with null at its deadline. */
+const running = new Map<string, Promise<Place | null>>();
+
+async function resolved(path: string): Promise<Place> {
+  try {
+    return { real: await Deno.realPath(path), device: (await Deno.stat(path)).dev };
+  } catch {
+    const { real, device } = await resolved(dirname(path));
+    return { real: join(real, basename(path)), device };
+  }
+}
+
+/** Returns null if the path's filesystem does not answer in time. */
+export function placeOf(path: string): Promise<Place | null> {
+  if (!running.has(path)) {
+    const { promise, resolve } = Promise.withResolvers<Place | null>();
+    const timer = setTimeout(resolve, DEADLINE_MS, null);
+    running.set(path, promise);
+    void resolved(path).then((place) => {
+      clearTimeout(timer);
+      running.delete(path);
+      resolve(place);
+    });
+  }
+  return running.get(path)!;
+}
+
+/** Resolves each path's symbolic links. A path that does not answer stays as it is. */
+export const realPathsOf = <K>(paths: Iterable<[K, string]>): Promise<[K, string][]> =>
+  Promise.all(
+    Array.from(
+      paths,
+      async ([key, path]): Promise<[K, string]> => [key, (await placeOf(path))?.real ?? path],
+    ),
+  );
