@@ -31,6 +31,8 @@ import { systemWallClock } from "./wall_clock.ts";
 export interface HostEnv extends ArchiveEnv, AsyncDisposable {
   readonly config: Config;
   readonly volume: MountedVolume;
+  /** Begins to find out which targets are silent, before anything needs them. */
+  probeTargets(): void;
 }
 
 export function configBytes(path: string): Uint8Array {
@@ -50,7 +52,7 @@ export const readConfig = (path: string, users: UserLookup = uidOf): Config =>
 /**
  * Throws if the spool, the index, a target or a key is on the volume's `device`. `parseConfig` only
  * compares paths, and so misses symbolic links and bind mounts. The volume has just answered, so a
- * path that hangs must be on another filesystem.
+ * path that hangs must be on another filesystem. Returns whether all paths have answered.
  */
 export async function requireOutside({ spool, index, targets }: Config, device: number) {
   const places = new Map([["spool", spool]]);
@@ -61,11 +63,13 @@ export async function requireOutside({ spool, index, targets }: Config, device: 
     if (t.encrypt) places.set(`the key of target ${name}`, t.encrypt);
   }
   const checks = places.entries().map(async ([what, path]) => {
-    if ((await placeOf(path))?.device === device) {
+    const place = await placeOf(path);
+    if (place?.device === device) {
       throw new FsError(EINVAL, `${what}: ${path} ${IN_THE_VOLUME}`);
     }
+    return place !== null;
   });
-  await Promise.all(checks);
+  return (await Promise.all(checks)).every(Boolean);
 }
 
 /**
@@ -96,8 +100,11 @@ export async function openEnv(
   const config = typeof from === "string" ? readConfig(from) : from;
   await using opening = new AsyncDisposableStack();
   const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
-  await requireOutside(config, (await volume.mount.stat()).device);
-  return { ...openTargets(config, monitor, signal, volume.fsid, opening.move()), volume };
+  const haveAnswered = await requireOutside(config, (await volume.mount.stat()).device);
+  const env = openTargets(config, monitor, signal, volume.fsid, opening.move());
+  // Count the time that a path has already hung towards its target's timeout.
+  if (!haveAnswered) env.probeTargets();
+  return { ...env, volume };
 }
 
 /**
@@ -130,6 +137,7 @@ export function openTargets(
     ),
     ...around,
     openSource: sourceOpener(around, opened),
+    probeTargets: () => forTargets.probes.forEach((probe) => probe()),
     hashers: inThreads,
     progress: new AgentProgress(),
     zone: localOffset,

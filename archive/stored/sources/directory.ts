@@ -37,12 +37,11 @@ import {
   type SourceReader,
 } from "../../base/import_source.ts";
 import { together } from "../../base/together.ts";
-import { SourceCalls } from "./calls.ts";
+import { SOURCE_CALLS } from "./calls.ts";
 import { addressOf, headOf, identityText } from "./filesystems.ts";
 import { wholeBlocks } from "./holes.ts";
 import { sparseMember } from "./tar_members.ts";
 
-const CALLS = new SourceCalls();
 /** These errors concern a single file. Any other error may concern the whole filesystem. */
 const OF_THE_FILE = [ENOENT, ENOTDIR, ELOOP, ENXIO, EACCES, EIO];
 /**
@@ -59,7 +58,7 @@ export class DirectoryReader implements SourceReader {
 
   constructor(
     private readonly address: DirectoryAddress,
-    private readonly calls = CALLS,
+    private readonly calls = SOURCE_CALLS,
   ) {
     this.#root = address.directory.replace(/\/$/, "");
   }

@@ -6,6 +6,7 @@
  * inode. This does not hold for `find` and `digestOf`, which resolve whole paths.
  */
 
+import { basename } from "node:path";
 import { ENODATA, ENOENT, EOPNOTSUPP, errnoText } from "../../../format/errno.ts";
 import {
   O_DIRECTORY,
@@ -23,7 +24,7 @@ import { Descriptor, nullFor } from "../../../fs/live/descriptor.ts";
 import { LiveFile } from "../../../fs/live/file.ts";
 import { entriesOf } from "../../../fs/live/names.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
-import { SpoolError } from "../../base/errors.ts";
+import { SourceAwayError, SpoolError } from "../../base/errors.ts";
 import type {
   DirectoryAddress,
   EntryKind,
@@ -33,6 +34,7 @@ import type {
   SourceListing,
   SourceLocation,
 } from "../../base/import_source.ts";
+import { isBelow } from "./calls.ts";
 import { DirectoryDigest } from "./directory_digest.ts";
 import { EntryStats } from "./entry_stats.ts";
 import { TO_READ } from "./directory.ts";
@@ -79,17 +81,28 @@ export class DirectoryListing implements SourceListing {
 
   /**
    * The listing closes `root` when it is disposed of. `volumeDevice` is the device number of the
-   * mount that receives the import. That mount is not listed.
+   * mount that receives the import. That mount is not listed. Nor are the mounts in `silent`, which
+   * says by their paths why they cannot be read: any call on them would hang.
    */
   constructor(
     private readonly root: Descriptor,
     readonly address: DirectoryAddress,
     private readonly volumeDevice: number,
+    private readonly silent: ReadonlyMap<string, string>,
   ) {
     this.name = this.scope = this.key = address.directory;
   }
 
+  /** Returns the silent mount that `path` is in. */
+  #silentOver(path: string): string | undefined {
+    return this.silent.keys().find((at) => at === path || isBelow(path, at));
+  }
+
   async find(path: string): Promise<SourceLocation | null> {
+    const at = this.#silentOver(path);
+    if (at !== undefined) {
+      throw new SourceAwayError(`source ${this.name}/${at}: ${this.silent.get(at)}`);
+    }
     const opened = await this.root.openAt(path, O_PATH | O_NOFOLLOW, path).catch(nullFor(ENOENT));
     if (opened === null) return null;
     await using inode = new Descriptor(opened);
@@ -128,6 +141,10 @@ export class DirectoryListing implements SourceListing {
       name: string,
       path: string,
     ): Promise<ListingItem | null> => {
+      if (this.silent.has(path)) {
+        if (selection.isLeftOut(path, true)) return null;
+        return this.#problem(path, `it cannot be read: ${this.silent.get(path)}`);
+      }
       const above = levels.at(-1), began = Date.now();
       await using opened = new AsyncDisposableStack();
       const open = async (flags: number) =>
@@ -186,6 +203,8 @@ export class DirectoryListing implements SourceListing {
     isExcluded: (path: string) => boolean,
     onEntry: (path: string, kind: EntryKind) => void,
   ): Promise<string | null> {
+    const hasSilentEntry = this.silent.keys().some((at) => at === below(path, basename(at)));
+    if (hasSilentEntry || this.#silentOver(path) !== undefined) return null;
     const flags = O_DIRECTORY | O_NOATIME | O_NOFOLLOW, began = Date.now();
     try {
       await using dir = new Descriptor(await this.root.openAt(path || ".", flags, path));

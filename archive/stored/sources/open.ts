@@ -4,7 +4,7 @@
  * user gives to `import`.
  */
 
-import { dirname, relative } from "node:path";
+import { dirname, relative, resolve } from "node:path";
 import { EINVAL } from "../../../format/errno.ts";
 import { O_DIRECTORY, O_PATH, S_IFDIR, S_IFMT, S_IFREG } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -12,7 +12,7 @@ import { type LiveFile, openFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
-import { rethrowIfFatal } from "../../base/errors.ts";
+import { rethrowIfFatal, SourceAwayError } from "../../base/errors.ts";
 import {
   type BucketSourceAddress,
   type FileIdentity,
@@ -23,6 +23,7 @@ import {
 import { TAR_BLOCK } from "../pack/tar.ts";
 import type { BucketReader } from "./bucket.ts";
 import { DirectoryReader, TO_READ } from "./directory.ts";
+import { SOURCE_CALLS, type SourceCalls } from "./calls.ts";
 import { DirectoryListing } from "./directory_listing.ts";
 import { compressionOf } from "./compression.ts";
 import { addressOf, fileIdentityOf, filesystemOf, headOf } from "./filesystems.ts";
@@ -61,6 +62,7 @@ export function sourceOpener(
 export interface LocalOptions extends StreamOptions {
   /** The device number of the mount that receives the import. */
   readonly volumeDevice: number;
+  readonly calls?: SourceCalls;
 }
 
 const READ_BYTES = 256 << 10;
@@ -80,6 +82,16 @@ const identityOf = async (file: LiveFile, stat: Stat): Promise<FileIdentity> =>
   await fileIdentityOf(stat, await filesystemOf(file), () => headOf(file));
 
 /**
+ * Returns why the silent filesystems below `path` cannot be read, by their paths relative to it.
+ * Throws if `path` itself is on a silent filesystem.
+ */
+async function silentPartsOf(path: string, calls: SourceCalls): Promise<Map<string, string>> {
+  const silent = await calls.silentAt(path);
+  if (silent.has(path)) throw new SourceAwayError(`source ${path}: ${silent.get(path)}`);
+  return new Map(silent.entries().map(([at, why]) => [relative(path, at), why]));
+}
+
+/**
  * Lists `given`: either one directory, or tar and zip files in the order in which they would be
  * unpacked.
  */
@@ -88,20 +100,21 @@ export async function listLocal(
   given: readonly string[],
   options: LocalOptions,
 ): Promise<SourceListing> {
-  const { volumeDevice } = options;
+  const { volumeDevice, calls = SOURCE_CALLS } = options;
   for (const path of given) {
+    await silentPartsOf(resolve(path), calls);
     const stat = await statOf(path), { device, mode } = stat, type = mode & S_IFMT;
     const refusal = (why: string) => new FsError(EINVAL, `${path}: ${why}`);
     if (device === volumeDevice) throw refusal("a source must lie outside the volume");
     if (type === S_IFREG) continue;
     if (type !== S_IFDIR) throw refusal("it is neither a directory nor a tar file");
     if (given.length > 1) throw refusal("give one directory, or only tar files");
-    const directory = realPath(path);
+    const directory = realPath(path), silent = await silentPartsOf(directory, calls);
     await using stack = new AsyncDisposableStack();
     const root = stack.use(await openDirectory(directory)),
       address = await addressOf(directory, root);
     stack.move();
-    return new DirectoryListing(root, address, volumeDevice);
+    return new DirectoryListing(root, address, volumeDevice, silent);
   }
   return await listTarFiles(env, given.map((path) => realPath(path)), options);
 }

@@ -25,6 +25,13 @@ const WRITERS_ARE_SPARED: Guard = {
 };
 
 export const GUARDS: Record<string, Guard> = {
+  "silence-is-remembered": {
+    file: "archive/base/liveness.ts",
+    right: "this.#silence = error;",
+    wrong: "",
+    life: "plain",
+    harm: /while \w is silent/,
+  },
   "other-rules-leave-marks": {
     file: "archive/stored/state/rules.ts",
     right: "if (scan === null || isOfRules(",

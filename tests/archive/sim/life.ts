@@ -9,7 +9,8 @@
  * each stage request that was acknowledged is over after the next calm;
  * each point of a calm restores exactly its tree, and each other point only contents that were written,
  * unless the restore warns of a copy made during changes;
- * after each storm and calm the index equals a replay of the points; after the last, no work is left (amnesia.ts).
+ * after each storm and calm the index equals a replay of the points; after the last, no work is left (amnesia.ts),
+ * and a silent target stops only what needs it (silence.ts).
  */
 
 import assert from "node:assert/strict";
@@ -38,6 +39,7 @@ import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";
 import { requireNothingToDo } from "./amnesia.ts";
 import { IndexCheck } from "./index_check.ts";
+import { requireWorkBesideSilence } from "./silence.ts";
 import { Users } from "./users.ts";
 
 const NOW = { wait: false, dryRun: false };
@@ -131,6 +133,7 @@ export class Life {
     site.leastSleepMs = 250;
     site.hashers = { ...site.hashers, atOnce: users.pick([1, 2, 4]) };
     for (const place of Object.values(site.places)) place.takesDrafts = site.random.oneIn(2);
+    site.places.a.server.isFilesystem = seed % 2 === 0;
     site.policy = {
       ...site.policy,
       settleMs: users.pick([0, 3000]),
@@ -175,6 +178,7 @@ export class Life {
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
     for (const [at, tree] of this.#points) await this.#restore(at, tree);
+    await requireWorkBesideSilence(site, ["a", "b"]);
   }
 
   /** What a keeper does that has these rules for a moment, in which its scan gets no turn. */

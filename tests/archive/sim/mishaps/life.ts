@@ -4,7 +4,8 @@
  *
  * Demanded: no wrong byte and no second checksum (versions.ts); nothing lost that had a good copy
  * (claims.ts); no false "ok" (verdicts.ts); after each recovery, an "ok"; and an index that
- * equals a replay of the points (index_check.ts). In the end no work is left (amnesia.ts).
+ * equals a replay of the points (index_check.ts). In the end no work is left (amnesia.ts), and a
+ * silent target stops only what needs it (silence.ts).
  */
 
 import assert from "node:assert/strict";
@@ -20,6 +21,7 @@ import { stampedPieces } from "../../../../archive/stored/state/stamp.ts";
 import { KILLED } from "../../model/site.ts";
 import { requireNothingToDo } from "../amnesia.ts";
 import { IndexCheck } from "../index_check.ts";
+import { requireWorkBesideSilence } from "../silence.ts";
 import { Administrator, noDuties } from "./administrator.ts";
 import { Claims } from "./claims.ts";
 import { AT_ANY_TIME, AT_REST, Mishaps } from "./mishaps.ts";
@@ -85,6 +87,7 @@ export class MishapLife {
     await opening(runOnce)(site.env());
     await requireNothingToDo(site);
     await this.#requireReadable();
+    await requireWorkBesideSilence(site, world.names);
   }
 
   #write(calls: number): void {
@@ -185,7 +188,9 @@ export class MishapLife {
     if (!hasMishaps) return;
     if (random.oneIn(700)) this.#mishaps.takeBackups();
     if (random.oneIn(1500)) this.#mishaps.happenNow(world.pick(AT_ANY_TIME));
-    if (random.oneIn(2000)) places[world.pick(world.names)].fault = "away";
+    if (random.oneIn(2000)) {
+      places[world.pick(world.names)].fault = world.pick(["away", "silent"] as const);
+    }
     if (random.oneIn(100)) places[world.pick(world.names)].fault = null;
     if (random.oneIn(500)) await this.#look();
   }

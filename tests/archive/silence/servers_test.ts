@@ -1,0 +1,192 @@
+/** The real bucket, directory, drive, library and name service, each beside a server that has hung. */
+
+import assert from "node:assert/strict";
+import { setTimeout } from "node:timers/promises";
+import * as v from "valibot";
+import { Monitor } from "../../../archive/base/monitor.ts";
+import { S3 } from "../../../archive/base/policy/schema.ts";
+import { sourceOf } from "../../../archive/base/target.ts";
+import { placeOf } from "../../../archive/host/places.ts";
+import { BucketReader } from "../../../archive/stored/sources/bucket.ts";
+import { DirectoryTarget } from "../../../archive/stored/targets/directory.ts";
+import { S3Target } from "../../../archive/stored/targets/s3/bucket.ts";
+import { adminTest } from "../../helpers/admin.ts";
+import { FaultyS3 } from "../../helpers/faulty_s3.ts";
+import { testUnless } from "../../helpers/needs.ts";
+import { whyNoMounts } from "../../helpers/volume.ts";
+import { SILENCE } from "../stored/targets/tape/drive.ts";
+import { HOUR, MINUTE, TapeSite } from "../stored/targets/tape/site.ts";
+
+const WORDS = new URL("../../cli/archive.sh", import.meta.url).pathname;
+const ENV = {
+  clock: { now: Date.now, sleep: () => Promise.resolve() },
+  monitor: new Monitor(() => {}),
+};
+const LIMITS = { deadlineMs: 1000, pausesMs: [0, 0, 0] };
+
+async function until(isSo: () => unknown): Promise<void> {
+  while (!await isSo()) await setTimeout(20);
+}
+
+function temporary() {
+  const path = Deno.makeTempDirSync({ prefix: "scoutfs-silence-" });
+  return { path, [Symbol.dispose]: () => Deno.removeSync(path, { recursive: true }) };
+}
+
+const bucketAt = ({ endpoint }: FaultyS3, command = "echo ID:SECRET") =>
+  new S3Target(
+    "t",
+    v.parse(S3, { s3: `${endpoint}/b`, credentials_command: command }),
+    ENV,
+    LIMITS,
+  );
+
+const FAULTS: Record<string, [RegExp, (back: Promise<Response>) => Response | Promise<Response>]> =
+  {
+    "drops its requests": [/no reply for 1 s/, (back) => back],
+    "is gone behind its gateway": [/HTTP 502/, () => new Response(null, { status: 502 })],
+  };
+
+for (const [what, [reason, fault]] of Object.entries(FAULTS)) {
+  Deno.test(`a bucket that ${what} gets only probes, until it answers one`, async () => {
+    await using server = new FaultyS3();
+    using target = bucketAt(server);
+    const back = Promise.withResolvers<Response>(), source = sourceOf(new Uint8Array(9));
+    await target.store("a", source);
+    let requests = 0;
+    server.fault = ({ key }) => (requests += Number(key !== "probe-alive"), fault(back.promise));
+    await assert.rejects(target.sizeOf("a"), reason);
+    await until(() => target.connection.liveness.refusal());
+    const before = requests, refusal = { kind: "unavailable", message: reason };
+    await assert.rejects(target.sizeOf("absent"), refusal);
+    await assert.rejects(target.store("b", source), refusal);
+    await assert.rejects(Array.fromAsync(target.read("a")), refusal);
+    await assert.rejects(Array.fromAsync(target.list("")), refusal);
+    await assert.rejects(target.remove("a"), refusal);
+    assert.equal(requests, before);
+    server.fault = () => {};
+    back.resolve(new Response());
+    await until(() => !target.connection.liveness.refusal());
+    assert.equal(await target.sizeOf("a"), 9);
+  });
+}
+
+Deno.test("a bucket whose credentials_command hangs fails at once, and names the command", async () => {
+  await using server = new FaultyS3();
+  using dir = temporary();
+  const command = `until [ -e ${dir.path}/go ]; do sleep .05; done; echo ID:SECRET`;
+  using target = bucketAt(server, command);
+  const first = Array.fromAsync(target.list(""));
+  await until(() => target.connection.liveness.refusal());
+  await assert.rejects(target.sizeOf("a"), /credentials_command: no reply/);
+  Deno.writeTextFileSync(`${dir.path}/go`, "");
+  assert.deepEqual(await first, []);
+});
+
+Deno.test("a bucket that is an import's source is not asked for each file either", async () => {
+  await using server = new FaultyS3();
+  using dir = temporary();
+  const credentials = `${dir.path}/keys`;
+  Deno.writeTextFileSync(credentials, "ID:SECRET");
+  using source = new BucketReader({ s3: `${server.endpoint}/old`, credentials }, ENV);
+  server.fault = () => new Response(null, { status: 504 });
+  const read = (path: string) =>
+    assert.rejects(source.open({ path, identity: "1", size: 9 }).read(new Uint8Array(9), 0), {
+      name: "SourceAwayError",
+    });
+  const gets = () => server.ops.filter((op) => op === "GET").length;
+  await until(async () => gets() === (await read("a"), gets()));
+  const before = gets();
+  for (const path of "bcd") await read(path);
+  assert.equal(gets(), before);
+});
+
+/** Mounts a FUSE filesystem that nobody serves. Its calls hang until the result is disposed of. */
+async function hanging(path: string): Promise<AsyncDisposable> {
+  const script =
+    `exec 9<>/dev/fuse; mount -ict fuse -o fd=9,rootmode=40000,user_id=0,group_id=0 hung $0
+    echo; read; exec 9>&-; umount -lc $0`;
+  const child = new Deno.Command("bash", {
+    args: ["-c", script, path],
+    stdin: "piped",
+    stdout: "piped",
+  }).spawn();
+  for await (const _ of child.stdout) break;
+  return {
+    [Symbol.asyncDispose]: () => child.stdin.close().then(() => child.status).then(() => {}),
+  };
+}
+
+testUnless(
+  whyNoMounts(),
+  "hung directories leave threads for a sound one, and for its spool",
+  async () => {
+    using dir = temporary(), opened = new DisposableStack();
+    const options = { directories: 4, deadlineMs: 2000 };
+    const [sound, ...hung] = ["a", "b", "c", "d"].map((name) =>
+      opened.use(new DirectoryTarget(name, `${dir.path}/${name}`, options))
+    );
+    for (const target of [sound, ...hung]) await target.prepare();
+    {
+      await using mounts = new AsyncDisposableStack();
+      for (const { name } of hung) mounts.use(await hanging(`${dir.path}/${name}`));
+      const calls = hung.flatMap((target) =>
+        Array.from({ length: 50 }, (_, i) => assert.rejects(target.sizeOf(`k${i}`), /no reply/))
+      );
+      // As a reload does that is refused again and again.
+      const places = Array.from({ length: 50 }, () => placeOf(`${dir.path}/b`));
+      await Promise.all(calls);
+      assert.deepEqual(new Set(await Promise.all(places)), new Set([null]));
+      await sound.store("a", sourceOf(new Uint8Array(9)));
+      await assert.rejects(hung[0].remove("a"), { kind: "unavailable" });
+    }
+    await until(() => !hung[0].liveness.refusal());
+    await assert.rejects(hung[0].sizeOf("a"), { kind: "missing" });
+  },
+);
+
+Deno.test("a drive that dies in a read costs that command's timeout, and the other drive goes on", async () => {
+  await using site = await TapeSite.begin({ drives: 2 });
+  site.library.startTimer = site.startTimer;
+  const file = site.file("f");
+  await site.release({ wait: true });
+  await site.endAll();
+  const [drive] = site.library.drives, began = site.now;
+  let isDead = false;
+  drive.fault = (verb) => (isDead ||= verb === "read") ? SILENCE : null;
+  const scsi = drive.scsi.bind(drive);
+  // The kernel gives up each command after an hour.
+  drive.scsi = (...args) =>
+    scsi(...args).catch((e) => site.sleep(e === SILENCE ? HOUR : 0).then(() => Promise.reject(e)));
+  assert.equal(await site.stage(), "f done");
+  file.reads();
+  assert.ok(
+    isDead && site.now - began < HOUR + 10 * MINUTE,
+    `${(site.now - began) / MINUTE} minutes`,
+  );
+});
+
+Deno.test("a drive may take hours to calibrate a cartridge", async () => {
+  await using site = new TapeSite();
+  site.library.startTimer = site.startTimer;
+  site.pollMs = MINUTE;
+  site.library.get("A01").calibrationMs = 2 * HOUR;
+  assert.match(await site.admin((admin) => admin.label(["A01"], false)), /^done/);
+});
+
+adminTest(
+  "a reload that waits for the name service holds up no reader, nor does a library `tape list`",
+  String.raw`
+  . '${WORDS}'
+  configure nas; archive init; cp original $MNT/f; archive release --wait $MNT/f
+  printf '#!/bin/sh\ntouch %s/asked.$(basename $0)\nwhile [ -d %s ]; do sleep 1; done\n' $PWD $PWD/bin >bin/id
+  chmod +x bin/id; cp bin/id bin/mtx
+  (cat $TOML; echo "target.lto = { changer = '/dev/null', drives = ['/dev/nst0'], barcodes = ['A*'], records = '$PWD/lto.db' }") >tape.toml
+  fails 1 'the library has not said where' scoutfs archive tape list -c tape.toml & listing=$!
+  start_agent; printf '[[rule]]\nuser = "alice"\n' >>$TOML
+  eventually '[ -e asked.id ]'
+  cmp original $MNT/f; is $(grep -c 'stays in force' agent.log) 0
+  eventually "grep -q \"stays in force: cannot look up user 'alice'\" agent.log"
+  wait $listing; stop_agent; down; mv bin gone; sleep 1
+`,
+);
