@@ -53,7 +53,13 @@ export type TargetFailure =
 
 export class TargetError extends FsError {
   override readonly name = "TargetError";
-  constructor(readonly target: string, readonly kind: TargetFailure, message: string) {
+  /** `isUnanswered` is true if the target has given no answer at all, not even a refusal. */
+  constructor(
+    readonly target: string,
+    readonly kind: TargetFailure,
+    message: string,
+    readonly isUnanswered = false,
+  ) {
     super(EIO, `target ${target}: ${message}`);
   }
 }

@@ -337,8 +337,10 @@ export async function initArchive(
   // Check all targets before the volume gets an archive id. If they hold another volume's archive,
   // this volume must remain able to restore it.
   const labelled = new Map<string, string>(), empty: Target[] = [], absent: Target[] = [];
+  const silences = new Map<Target, TargetError>();
   for (const target of env.targets.values()) {
     const found = await requireOursOrEmpty(archive, target).catch((e) => {
+      if (e instanceof TargetError && e.isUnanswered) silences.set(target, e);
       // The target may not exist yet. `prepare` creates it below.
       if (!isTargetFailure(e, "missing") && !isTargetFailure(e, "unavailable")) throw e;
     });
@@ -346,7 +348,12 @@ export async function initArchive(
     else if (replace.includes(target.name)) empty.push(target);
     else if (await hadCopies(archive, target)) absent.push(target);
   }
-  if (absent.length > 0 && empty.length === 0) throw absence(absent, []);
+  // Never advise replacing a target that has not answered, since its copies may all be there.
+  const refusal = () => {
+    const lacking = absent.filter((target) => !silences.has(target));
+    return lacking.length > 0 ? absence(lacking, empty) : silences.get(absent[0])!;
+  };
+  if (absent.length > 0 && empty.length === 0) throw refusal();
   const present = [...env.targets.values()].filter((target) => !absent.includes(target));
   for (const target of present) {
     await target.prepare();
@@ -367,6 +374,6 @@ export async function initArchive(
     await home.set(`target.${target.name}`, id);
   }
   await env.volume.sync();
-  if (absent.length > 0) throw absence(absent, empty);
+  if (absent.length > 0) throw refusal();
   return archive;
 }

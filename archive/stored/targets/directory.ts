@@ -110,7 +110,7 @@ const NO_LINKS = [EPERM, EOPNOTSUPP, ENOSYS, EINVAL, EXDEV, EIO];
 /** A failed system call on the target. `callErrno` is 0 if the call has got no reply. */
 class CallError extends TargetError {
   constructor(target: string, message: string, readonly callErrno: number) {
-    super(target, "unavailable", message);
+    super(target, "unavailable", message, callErrno === 0);
   }
 }
 

@@ -105,7 +105,7 @@ export function modelTarget(
   const link = place.server.linkFrom(links);
   const ask = () =>
     link.ask()?.catch((e: unknown) => {
-      throw e instanceof SilenceError ? new TargetError(name, "unavailable", e.message) : e;
+      throw e instanceof SilenceError ? new TargetError(name, "unavailable", e.message, true) : e;
     });
   const answers = async () => !(await ask()?.catch(rethrowIfFatal));
   const objects = async (what: string) => {

@@ -112,7 +112,10 @@ const ROWS: Record<string, Row> = {
     drain(archive, { target: [...archive.targets.keys()][0], to: ["a"], keep: true })
   ),
   upgrade: needingAll(upgrade),
-  init: needingAll(initArchive),
+  async init(archive, scene, isSilent) {
+    if (unlisted(scene, isSilent).length === 0) await initArchive(archive);
+    else await assert.rejects(initArchive(archive), { message: "target q: no reply for 20 s" });
+  },
   adopt: needingAll(adopt),
 };
 

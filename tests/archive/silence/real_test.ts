@@ -49,7 +49,7 @@ const LINES: Record<string, [words: string, ...printed: string[]]> = {
   "export": ["--to out $MNT/both", "exported", ...BOTH],
   "rescan": ["--dry-run", ""],
   "reclaim": ["--dry-run", ...ONE],
-  "drain": ["nas --onto a --dry-run", ...ONE],
+  "drain": ["nas --onto a --keep --dry-run", ...ONE],
   "upgrade": ["--dry-run", ""],
 };
 const DAEMONS = ["serve", "mount"];

@@ -153,7 +153,10 @@ Deno.test("a drive that dies in a read costs that command's timeout, and the oth
   await site.endAll();
   const [drive] = site.library.drives, began = site.now;
   let isDead = false;
-  drive.fault = (verb) => (isDead ||= verb === "read") ? SILENCE : null;
+  drive.fault = (verb) => {
+    isDead ||= verb === "read";
+    return isDead ? SILENCE : null;
+  };
   const scsi = drive.scsi.bind(drive);
   // The kernel gives up each command after an hour.
   drive.scsi = (...args) =>

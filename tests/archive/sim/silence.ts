@@ -35,6 +35,8 @@ export async function requireWorkBesideSilence(
   const silent = names.find((name) => name !== sound)!, place = site.places[silent];
   // The life's oracles do not know the new files.
   disk.onCommit = () => {};
+  // Earlier readers may have got errors for files that a mishap has destroyed.
+  disk.failed.length = 0;
   const rules = [
     rule("silence/sound", [sound]),
     rule("silence/silent", [silent]),

@@ -82,6 +82,7 @@ const PASSING_CODES = /^(RequestTime|OperationAborted)/;
 const STALE_KEYS = /^(ExpiredToken|InvalidToken|TokenRefreshRequired|InvalidAccessKeyId)/;
 /** With these statuses, a gateway reports that the server behind it has not answered. */
 const GATEWAY_STATUSES = [502, 504, 524];
+const NO_ANSWER = [0, ...GATEWAY_STATUSES];
 /**
  * A clock difference that is worth reporting. Servers refuse signatures that are off by 5 or 15
  * minutes.
@@ -106,6 +107,7 @@ export class RequestError extends TargetError {
       target,
       code === "NoSuchKey" || code === "NoSuchVersion" ? "missing" : "unavailable",
       message,
+      NO_ANSWER.includes(status),
     );
   }
 }
@@ -130,7 +132,7 @@ const statusOf = (e: Error): number =>
  * effect.
  */
 export const isUnanswered = (e: Error): boolean =>
-  !(e instanceof TargetError) && [0, ...GATEWAY_STATUSES].includes(statusOf(e));
+  !(e instanceof TargetError) && NO_ANSWER.includes(statusOf(e));
 
 const headersOf = (e: Error): Readonly<Record<string, string>> =>
   (e as { $response?: { headers?: Record<string, string> } }).$response?.headers ?? {};
@@ -281,7 +283,8 @@ export class S3Connection implements Disposable {
       const skewMs = this.skewMs, silence = this.liveness.refusal();
       if (silence !== null) {
         if (!this.#keys.areLacking) throw this.#failed(verb, key, silence);
-        throw this.failure(`${originOfKeys(this.settings)}: ${silence.message}`);
+        const why = `${originOfKeys(this.settings)}: ${silence.message}`;
+        throw new TargetError(this.name, "unavailable", why, true);
       }
       try {
         if (this.#keys.areLacking) await this.#awaitKeys();

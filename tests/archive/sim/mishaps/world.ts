@@ -34,6 +34,7 @@ export class World {
     const site = this.site = new Site(["a", "b"], seed);
     site.hashers = { ...site.hashers, atOnce: 1 + seed % 3 };
     site.places.a.takesDrafts = seed % 2 === 0;
+    site.places.a.server.isFilesystem = seed % 2 === 0;
     site.places.b.isCold = seed % 5 === 3;
     site.places.b.isTape = seed % 5 === 4;
     site.batch = this.pick([3, 1024]);
