@@ -138,8 +138,8 @@ export async function restorePaths(
   if (problems > 0) parts.push(counted(problems, "problem"));
   report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
   if (dropped?.seen === null) {
-    report.note(
-      `warning: ${NOT_ALL_READ}, so fsck may have dropped more: nothing is reclaimed until this command has read all targets`,
+    report.problem(
+      `${NOT_ALL_READ}, so fsck may have dropped more: nothing is reclaimed until this command has read all targets`,
     );
   } else if (dropped !== null && !dryRun) {
     if (problems === 0) await settleDropped(await openArchive(env), dropped.seen);

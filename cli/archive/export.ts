@@ -1,6 +1,6 @@
 /** `scoutfs archive export`. Any user who can read the configuration and the targets can run it. */
 
-import { basename, dirname, join } from "node:path";
+import { basename, dirname, join, resolve } from "node:path";
 import { exportPaths } from "../../archive/transfer/export/export.ts";
 import type { Config } from "../../archive/base/policy/config.ts";
 import { suggestion } from "../../archive/base/policy/document.ts";
@@ -13,6 +13,7 @@ import { exists, realPath } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "../../archive/host/env.ts";
 import { realPathsOf } from "../../archive/host/places.ts";
+import { LABELS } from "../../archive/stored/catalog/documents.ts";
 import { temporarySpool } from "./export_spool.ts";
 import { OutputFile } from "./output_file.ts";
 import { type ListOption, spellingsOf, withListed } from "./path_list.ts";
@@ -44,6 +45,16 @@ async function requireOutsideTargets({ targets }: Config, path: string): Promise
     if (isWithin(realPathOfNew(path), directory)) {
       throw new FsError(EINVAL, `${path} is in target ${name}: export to another place`);
     }
+  }
+}
+
+/** Recognizes a target by its label, since another mount can give the target another path. */
+function requireNoLabelAbove(path: string): void {
+  for (let dir = realPathOfNew(resolve(path));; dir = dirname(dir)) {
+    if (exists(join(dir, LABELS.key(1))) && exists(join(dir, "packs"))) {
+      throw new FsError(EINVAL, `${path} is in the target at ${dir}: export to another place`);
+    }
+    if (dir === "/") return;
   }
 }
 
@@ -84,7 +95,9 @@ export async function exportTo(
   }
   const paths = listed.map((path) => archivedPath(config, path));
   for (const path of [options.to, options.tar, options.sums]) {
-    if (path !== undefined && path !== "-") await requireOutsideTargets(config, path);
+    if (path === undefined || path === "-") continue;
+    await requireOutsideTargets(config, path);
+    requireNoLabelAbove(path);
   }
   // Only root can use the configured spool and index. Other users get a temporary spool, and so
   // does root with --spool.

@@ -96,7 +96,7 @@ export async function recoverConfig(report: Report, options: Options): Promise<v
     const message = failures.map((e) => e.message).join("; ");
     throw new FsError(ENOENT, message || `no configuration is stored there: ${why}`);
   }
-  for (const { message } of failures) report.note(`warning: ${message}`);
+  for (const { message } of failures) report.problem(`a newer one may exist: ${message}`);
   const { nr, last, time } = stored;
   // Commands and comments were stripped before the configuration was stored. Strip them again,
   // because anybody who can write to the target could have stored a text with a harmful command.

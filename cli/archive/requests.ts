@@ -11,7 +11,7 @@ import {
   type RequestedFile,
   type RequestStatus,
 } from "../../archive/service/requests/api.ts";
-import { MISSING, readinessOf } from "../../archive/service/requests/readiness.ts";
+import { lapseOf, readinessOf } from "../../archive/service/requests/readiness.ts";
 import { isDirectory, isFile } from "../../archive/stored/state/inodes.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { jsonText } from "../../format/text.ts";
@@ -40,10 +40,13 @@ const HINT_AFTER_MS = 5000, AGENT_POLL_MS = 500;
 
 /**
  * Returns the current state of a requested file. A file that the request has staged may have been
- * released or removed since, and is then "missing".
+ * released or removed since, and is then "missing". It is "unheld" if it can be released again.
  */
-const presentState = ({ state, reason, missing }: RequestedFile) =>
-  missing ? { state: "missing" as const, reason: MISSING[missing] } : { state, reason };
+function presentState(file: RequestedFile) {
+  const lapse = lapseOf(file);
+  if (lapse === null) return file;
+  return { state: file.missing ? "missing" as const : "unheld" as const, reason: lapse };
+}
 
 interface ServerOption {
   readonly server?: string;
@@ -92,11 +95,16 @@ async function isToAsk(report: Report, path: string, recursive: boolean): Promis
 
 type Given = readonly [path: string, isListed: boolean];
 
-function* askedOf(report: Report, { asked }: ArchiveConnection, given: readonly Given[]) {
+function* askedOf(
+  report: Report,
+  { asked }: ArchiveConnection,
+  given: readonly Given[],
+  isForJob: boolean,
+) {
   for (const [path, isListed] of given) {
     let one: AskedPath;
     try {
-      one = asked(path, isListed);
+      one = asked(path, isListed, isForJob);
     } catch (e) {
       if (!(e instanceof FsError)) throw e;
       report.problem(e.message);
@@ -144,20 +152,20 @@ async function byVolume(report: Report, paths: readonly string[], options: Stage
 
 export async function stage(report: Report, paths: readonly string[], options: StageOptions) {
   const terms = { recursive: options.recursive, keepMs: keepMsOf(options) };
-  const outcomes = new Outcomes(report, "stage", false);
+  const outcomes = new Outcomes(report, "stage", false), isForJob = terms.keepMs !== 0;
   for (const given of await byVolume(report, paths, options)) {
     await using connection = await reach(report, options, given[0][0]);
     const { requests } = connection;
     if (options.detach) {
       const status = await connection.patiently.submit(
-        given.map((one) => askedOrMissing(connection, ...one)),
+        given.map((one) => askedOrMissing(connection, ...one, isForJob)),
         terms,
       );
       report.result(requestJson(status), status.id);
       warnOfSkipped(report, status);
       continue;
     }
-    const asked = [...askedOf(report, connection, given)];
+    const asked = [...askedOf(report, connection, given, isForJob)];
     let submitted: Promise<RequestStatus> | null = null;
     const submit = () => submitted = requests.submit(asked, terms);
     const needsNoAgent = async () =>

@@ -21,9 +21,10 @@ export interface ArchiveConnection extends AsyncDisposable {
   readonly requests: Requests;
   /**
    * Converts a path as the user typed it into a path for a request. A connection to a local mount
-   * throws EXDEV if the path is outside the volume.
+   * throws EXDEV if the path is outside the volume. `isForJob` says that the request keeps its
+   * files online, and so follows a listed symbolic link (`AskedPath.isListed`).
    */
-  asked(path: string, isListed: boolean): AskedPath;
+  asked(path: string, isListed: boolean, isForJob?: boolean): AskedPath;
 }
 
 /**
@@ -59,10 +60,13 @@ function askedIn({ target }: MountEntry): ArchiveConnection["asked"] {
     if (!dirs.has(dir)) dirs.set(dir, fromRoot(dir));
     return dirs.get(dir) && `${dirs.get(dir)}/${name}`;
   };
-  return (shown, isListed) => {
-    const name = basename(shown), isPlain = isListed && name !== "..";
+  return (shown, isListed, isForJob = false) => {
+    // Follow a link here, because the agent knows the volume by only one name. The link may lead
+    // through another, such as a bind mount or a link at /home.
+    const meant = isListed && isForJob ? realPath(shown) : shown;
+    const name = basename(meant), isPlain = isListed && name !== "..";
     // Refuse the empty path, so that an unset variable in a script does not select everything.
-    const path = shown === "" ? null : isPlain && below(dirname(shown), name) || fromRoot(shown);
+    const path = shown === "" ? null : isPlain && below(dirname(meant), name) || fromRoot(shown);
     if (path === null) throw new FsError(EXDEV, `'${shown}' is not in the volume at ${target}`);
     return { path, shown, isListed };
   };
@@ -98,9 +102,10 @@ export function askedOrMissing(
   { asked }: ArchiveConnection,
   shown: string,
   isListed: boolean,
+  isForJob = false,
 ): AskedPath {
   try {
-    return asked(shown, isListed);
+    return asked(shown, isListed, isForJob);
   } catch (e) {
     if (!(e instanceof FsError)) throw e;
     return { path: "..", shown };

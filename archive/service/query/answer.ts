@@ -4,7 +4,7 @@
  * users.
  */
 
-import { ENOENT } from "../../../format/errno.ts";
+import { EIO, ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { quotaStates } from "../../transfer/space/quota_rules.ts";
 import { isUsersPath, namesOf } from "../../transfer/history/paths.ts";
@@ -16,11 +16,16 @@ import { withLiveAccessTimes } from "./access_times.ts";
 import { findDeleted } from "./deleted.ts";
 import { find } from "./find.ts";
 import { Matcher } from "./matcher.ts";
-import { consultPast, findAt } from "./past.ts";
+import { findAt } from "./past.ts";
+import { consultPast } from "./past_index.ts";
+import { resolvePaths } from "./paths.ts";
 import type { Question, Send } from "./question.ts";
 import { tellSafety } from "./safety.ts";
 import { du } from "./usage.ts";
 import { TreeView } from "./walk.ts";
+
+/** A directory with this bit gives its group to new files. */
+const S_ISGID = 0o2000;
 
 type Of<Kind> = Extract<Question, { kind: Kind }>;
 
@@ -54,22 +59,28 @@ async function ofPast(
     ? await findAt(history, viewer, question, matcher)
     : await findDeleted(history, viewer, question, matcher);
   await matcher.flush();
-  return asOf;
+  if (consulted.result.isWhole) return asOf;
+  throw new FsError(EIO, "the answer may lack files: a target or a restore point cannot be read");
 }
 
 /**
- * Sends the quotas that the user may see. An ordinary user gets her own quota in full. For her
- * groups she gets only the limits and whether they are reached, because a group's usage would
- * reveal something about other people's files.
+ * Sends the quotas that the user may see. An ordinary user gets her own quota in full. She also gets
+ * the quotas of her groups, and those that a new file at `path` would inherit. For these she gets
+ * only the limits and whether they are reached, because their usage would reveal something about
+ * other people's files.
  */
-async function ofQuotas(archive: Archive, { uid, gids }: Viewer, send: Send): Promise<number> {
-  const { states, asOf } = await quotaStates(archive);
+async function ofQuotas(archive: Archive, viewer: Viewer, path: string, send: Send) {
+  const { uid, gids } = viewer, { states, asOf } = await quotaStates(archive);
+  const [found] = await resolvePaths(archive, viewer, "/", [{ path }]);
+  const here = found instanceof FsError ? null : found;
+  const groups = here !== null && here.mode & S_ISGID ? [...gids, here.gid] : gids;
   for (const state of states) {
     const { kind, id, limits, reached } = state;
+    const isShared = kind === "group"
+      ? groups.includes(+id)
+      : kind === "project" && id === `${here?.project}`;
     if (uid === 0 || kind === "user" && id === `${uid}`) await send({ quota: state });
-    else if (kind === "group" && gids.includes(+id)) {
-      await send({ quota: { kind, id, limits, used: null, reached } });
-    }
+    else if (isShared) await send({ quota: { kind, id, limits, used: null, reached } });
   }
   return asOf;
 }
@@ -90,7 +101,7 @@ export async function answer(archive: Archive, viewer: Viewer, asked: Question, 
     return await send({ asOf: archive.clock.now() });
   }
   const asOf = question.kind === "quota"
-    ? await ofQuotas(archive, viewer, send)
+    ? await ofQuotas(archive, viewer, path, send)
     : question.kind === "find" || question.kind === "du"
     ? await ofPresent(archive, viewer, question, send)
     : await ofPast(archive, viewer, question, send);

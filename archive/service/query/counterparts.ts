@@ -22,13 +22,14 @@ import { copiesText, SAFETY_TEXT } from "../../stored/copies/safety_text.ts";
 import { type SurveyedFile, surveyFiles } from "../../stored/copies/survey.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { clipped, MAX_RANGES } from "../../stored/pack/sparse_map.ts";
-import { restorableSeqs } from "../../stored/points/restorable.ts";
+
 import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import type { PieceWithRanges } from "../../transfer/read/original.ts";
-import { resolvePaths, rightsOf } from "./paths.ts";
+import { resolveLines, rightsOf } from "./paths.ts";
+import { RecordedNames } from "./recorded_names.ts";
 import { mayList, mayRead, pathError, type Viewer } from "./access.ts";
 
 const BATCH = 1024;
@@ -57,24 +58,29 @@ export interface NoCounterpart {
 class PackPresence {
   readonly #absences = new Map<string, string | null>();
   readonly #labelled = new Map<string, boolean>();
-  #recorded: Promise<Map<string, number>> | undefined;
 
-  constructor(private readonly copies: Copies, private readonly viewer: Viewer) {}
+  constructor(
+    private readonly copies: Copies,
+    private readonly viewer: Viewer,
+    private readonly names: RecordedNames,
+  ) {}
 
   /**
-   * Returns the counterpart that describes the inode `info`. For a regular file, `file` is the
+   * Returns the counterpart that describes the last inode of `line`. For a regular file, `file` is the
    * result of surveying it.
    */
-  async about(info: InodeInfo, file: SurveyedFile | undefined): Promise<Counterpart> {
-    const { ino, mode, size, rdev, target, mtime, ctime } = info;
+  async about(line: readonly InodeInfo[], file: SurveyedFile | undefined): Promise<Counterpart> {
+    const info = line.at(-1)!, { ino, mode, size, rdev, target, mtime, ctime } = info;
     const shown = { ino, mode, size, rdev, target, mtime, ctime };
     if (!isFile(info)) {
       const isListed = isDirectory(info) && mayList(this.viewer, rightsOf(info));
       const listing = isListed && { isEmpty: await this.#isEmpty(ino) };
-      return { ...shown, ...listing, shortfall: await this.#missingPoint(info) };
+      return { ...shown, ...listing, shortfall: await this.names.shortfallOf(line) };
     }
     if (!mayRead(this.viewer, rightsOf(info))) throw pathError(EACCES);
-    const shortfall = file ? await this.#missingCopy(file) : "its copies are not known";
+    const shortfall = file
+      ? await this.#missingCopy(file) ?? await this.names.shortfallOf(line)
+      : "its copies are not known";
     const stamp = stampForStaging(info);
     if (stamp?.size !== size) return { ...shown, shortfall: shortfall ?? "it has no copy yet" };
     return { ...shown, pieces: await this.#withRanges(ino, stamp.pieces), shortfall };
@@ -85,18 +91,6 @@ class PackPresence {
       if (entries.length > 0) return false;
     }
     return true;
-  }
-
-  /**
-   * Returns why the restore points do not yet include this inode on every catalog target, or null
-   * if they do. Packs hold only regular files, so any other inode can be restored only from a
-   * restore point.
-   */
-  async #missingPoint({ metaSeq }: InodeInfo): Promise<string | null> {
-    const recorded = await (this.#recorded ??= restorableSeqs(this.copies.archive));
-    if (recorded.size === 0) return "no target gets restore points";
-    const behind = recorded.keys().find((name) => recorded.get(name)! < metaSeq);
-    return behind === undefined ? null : `no restore point on ${behind} has it yet`;
   }
 
   async #missingCopy(file: SurveyedFile): Promise<string | null> {
@@ -173,16 +167,19 @@ export async function* counterpartsOf(
 ): AsyncIterable<Counterpart | NoCounterpart> {
   for (const batch of batchesOf(names, BATCH)) {
     const paths = batch.map((name) => ({ path: `${path}/${name}`, isListed: name !== "" }));
-    const found = await resolvePaths(archive, viewer, mount, paths);
-    const infos = found.flatMap((one) => one instanceof FsError ? [] : one);
+    const found = await resolveLines(archive, viewer, mount, paths);
+    const infos = found.flatMap((line) => line instanceof FsError ? [] : line.at(-1)!);
     const files = new Map((await surveyFiles(archive, infos)).files.map((one) => [one.info, one]));
-    const presence = new PackPresence(await Copies.of(archive), viewer);
+    using recorded = await RecordedNames.of(archive, viewer);
+    const presence = new PackPresence(await Copies.of(archive), viewer, recorded);
     for (const one of found) {
       if (one instanceof FsError) {
         yield failureOf(one);
         continue;
       }
-      yield await presence.about(one, files.get(one)).catch((e) => failureOf(rethrowIfFatal(e)));
+      yield await presence.about(one, files.get(one.at(-1)!)).catch((e) =>
+        failureOf(rethrowIfFatal(e))
+      );
     }
   }
 }

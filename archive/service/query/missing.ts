@@ -9,7 +9,7 @@ import type { LastState } from "../../transfer/history/results.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { ROOT } from "./access.ts";
 import { deletedBelow } from "./deleted.ts";
-import { consultPast } from "./past.ts";
+import { consultPast } from "./past_index.ts";
 
 /**
  * Returns the last state of each deleted path, sorted so that directories precede their contents.

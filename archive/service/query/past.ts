@@ -9,12 +9,9 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { ACCESS_ACL, type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
 import { isUnfinished } from "../../stored/index/inodes.ts";
 import type { History, Point } from "../../transfer/history/history.ts";
-import { consult, type InventoryResult } from "../../transfer/history/load.ts";
 import { join, nameOf, namesOf } from "../../transfer/history/paths.ts";
-import type { RestoreEvent } from "../../transfer/history/results.ts";
-import { type Archive, isInHome } from "../../stored/state/home.ts";
+import { isInHome } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
-import { findSources } from "../../stored/state/sources.ts";
 import { newestStamp } from "../../stored/state/stamp.ts";
 import {
   aclText,
@@ -26,25 +23,6 @@ import {
 import { mayList, maySearch, pathError, type Viewer } from "./access.ts";
 import type { Matcher } from "./matcher.ts";
 import { descend } from "./walk.ts";
-
-/**
- * Opens the catalog's index for a search. The search itself must run outside `consult`, which may
- * retry its callback, because results that were already sent cannot be taken back.
- */
-export async function consultPast(
-  archive: Archive,
-  viewer: Viewer,
-): Promise<InventoryResult<void>> {
-  // Log these messages only for root, because they can name any user's files.
-  const tell = ({ message }: RestoreEvent) => viewer.uid === 0 && archive.monitor.log(message);
-  const reading = { env: archive, sources: await findSources(archive), tell, mayThaw: false };
-  const consulted = await consult(reading, { replays: false }, () => Promise.resolve());
-  const { history } = consulted.inventory;
-  if (history.lostEnd !== null || history.points.damages().size > 0) {
-    archive.monitor.log("warning: the answer may lack files: some restore points cannot be read");
-  }
-  return consulted;
-}
 
 /**
  * Converts a catalog record into the fields that `find` tests. `offline` is always 0, because the

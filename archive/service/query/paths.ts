@@ -97,14 +97,14 @@ function enter(walk: PathWalk, found: InodeInfo | FsError, mount: string): void 
 /**
  * Resolves all paths together, with two calls to the mount for each directory level. An absolute
  * symbolic link is followed only if it begins with `mount`. The caller must check whether the user
- * may read the resulting inode.
+ * may read the resulting inode. Each result is a *line*: the inodes from the root down to that inode.
  */
-export async function resolvePaths(
+export async function resolveLines(
   { volume, home }: Archive,
   viewer: Viewer,
   mount: string,
   paths: readonly GivenPath[],
-): Promise<(InodeInfo | FsError)[]> {
+): Promise<(InodeInfo[] | FsError)[]> {
   const root = await describeOne(volume, ROOT_INO), walks = paths.map((one) => begin(root, one));
   for (let open = walks; (open = open.filter((walk) => advance(walk, viewer))).length > 0;) {
     const groups = [
@@ -125,7 +125,14 @@ export async function resolvePaths(
       for (const walk of groups[i]) enter(walk, result, mount);
     });
   }
-  return walks.map(({ failure, line }) => failure ?? line.at(-1)!);
+  return walks.map(({ failure, line }) => failure ?? line);
+}
+
+/** Like `resolveLines`, but returns only the last inode of each line. */
+export async function resolvePaths(
+  ...args: Parameters<typeof resolveLines>
+): Promise<(InodeInfo | FsError)[]> {
+  return (await resolveLines(...args)).map((line) => line instanceof FsError ? line : line.at(-1)!);
 }
 
 export const withSingleSlashes = (path: string): string => path.replace(/\/{2,}/g, "/");

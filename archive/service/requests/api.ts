@@ -56,6 +56,11 @@ export interface RequestedFile {
    */
   readonly missing?: "released" | "removed" | "unreadable";
   /**
+   * True if the file is online, but the request no longer keeps it so, because the file was written
+   * to or cancelled. Set only while the request is done. Agents of version 0.4 never set it.
+   */
+  readonly isUnheld?: true;
+  /**
    * True on an `online` file if the sender supports the field `missing`. Agents and servers of
    * version 0.3 set neither this field nor `missing`.
    */

@@ -4,21 +4,27 @@
  *
  * Invariant: the request's record shows only which files came online at some time, so each of these
  * is checked again. The request is ready only if it has at least one file, and all its files are
- * online now.
+ * online and held now.
  */
 
 import type { RequestedFile, Requests, RequestStatus } from "./api.ts";
 
 const MOST_NAMED = 10;
 
-export const MISSING: Record<NonNullable<RequestedFile["missing"]>, string> = {
+const MISSING: Record<NonNullable<RequestedFile["missing"]>, string> = {
   released: "it has since been released",
   removed: "it has since been removed or replaced",
   unreadable: "its inode cannot be read",
 };
 
+const UNHELD = "the request no longer holds it, since it was changed or cancelled";
+
+/** Returns why a job cannot rely on a file that the request has staged, or null if it can. */
+export const lapseOf = ({ missing, isUnheld }: RequestedFile): string | null =>
+  missing ? MISSING[missing] : isUnheld ? UNHELD : null;
+
 export interface Readiness {
-  /** The request's status, with the files that are no longer online counted as failed. */
+  /** The request's status, with the files that are no longer online and held counted as failed. */
   readonly status: RequestStatus;
   /** Why the job cannot start; null if it can. */
   readonly shortfall: string | null;
@@ -40,13 +46,14 @@ function recordedShortfall({ id, state, asked, failed, keepMs }: RequestStatus):
 export async function readinessOf(requests: Requests, id: string): Promise<Readiness> {
   const online = { files: 0, bytes: 0 }, gone = { files: 0, bytes: 0 }, named = [];
   let unchecked = 0;
-  for await (const { path, bytes, state, missing, isChecked } of requests.files(id)) {
+  for await (const file of requests.files(id)) {
+    const { path, bytes, state, isChecked } = file, reason = lapseOf(file);
     if (state !== "online") continue;
     if (!isChecked) unchecked++;
-    const amount = missing ? gone : online;
+    const amount = reason ? gone : online;
     amount.files++;
     amount.bytes += bytes;
-    if (missing && named.length < MOST_NAMED) named.push({ path, reason: MISSING[missing] });
+    if (reason && named.length < MOST_NAMED) named.push({ path, reason });
   }
   // Read the status last, because the request can expire while a long list is being read.
   const recorded = await requests.status(id), { asked, failed } = recorded;
@@ -59,7 +66,9 @@ export async function readinessOf(requests: Requests, id: string): Promise<Readi
   let shortfall = recordedShortfall(recorded);
   if (gone.files > 0) {
     const more = gone.files > 1 ? `, and ${gone.files - 1} more` : "";
-    shortfall ??= `not all files are online any more: ${named[0].path}: ${named[0].reason}${more}`;
+    shortfall ??= `not all files are kept online any more: ${named[0].path}: ${
+      named[0].reason
+    }${more}`;
   }
   if (online.files !== asked.files) {
     shortfall ??= `${asked.files - online.files} of ${asked.files} files were cancelled or removed`;

@@ -15,6 +15,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { changeAll, isUnlinked } from "../../stored/state/inodes.ts";
 import {
   fieldsOf,
+  heldVersionOf,
   holdEndOf,
   holdLookup,
   holdName,
@@ -82,6 +83,10 @@ function whyMissing(info: InodeInfo | FsError): RequestedFile["missing"] {
   if (isUnlinked(info)) return "removed";
   return info.offlineBlocks > 0 ? "released" : undefined;
 }
+
+/** Whether the file has data that the request does not protect from release. */
+const mayBeReleased = (record: RequestRecord, info: InodeInfo): boolean =>
+  info.size > 0 && heldVersionOf(info, record.info.ino) !== `${info.dataVersion}`;
 
 export class VolumeRequests implements Requests {
   /** `mount` is the mount point, which is needed to resolve absolute symbolic links. */
@@ -154,17 +159,21 @@ export class VolumeRequests implements Requests {
   }
 
   /**
-   * Checks which of the staged files are no longer online. A write, a deletion or a forced release
+   * Checks which of the staged files are no longer online and held. A write, a deletion or a release
    * stops the request from keeping a file online, without changing the request's record.
    */
   async #markMissing(record: RequestRecord, files: RequestedFile[]): Promise<RequestedFile[]> {
     const arrived = files.filter(({ state }) => state === "online");
     const inos = arrived.map(({ ino }) => ino);
     const infos = await this.archive.volume.describe(inos, holdName(record.info.ino));
-    const reasons = new Map(arrived.map((file, i) => [file, whyMissing(infos[i])]));
+    const holds = stateOf(record, this.archive.clock.now()) === "done";
+    const present = new Map(arrived.map((file, i) => [file, infos[i]]));
     return files.map((file) => {
-      const missing = reasons.get(file);
-      return missing === undefined ? file : { ...file, missing };
+      const info = present.get(file);
+      if (info === undefined) return file;
+      const missing = whyMissing(info);
+      if (missing !== undefined) return { ...file, missing };
+      return holds && mayBeReleased(record, info as InodeInfo) ? { ...file, isUnheld: true } : file;
     });
   }
 

@@ -50,7 +50,8 @@ export interface WholeHeads {
   readonly failures: FsError[];
   /**
    * The reason why a target's newest head could not be read, so that a newer point may exist than
-   * those in `points`. Null if no such read failed, or if another target's newest point was read.
+   * those in `points`. Null if no such read failed, or if another target's newest point was read, and
+   * is later than the last readable one.
    */
   readonly lostEnd: string | null;
 }
@@ -135,30 +136,31 @@ async function readTarget({ target, archive, labelling }: LabelledTarget) {
 async function readAll({ usable }: Sources): Promise<Heads> {
   const copies: PointCopy[][] = [], marks: Heads["marks"] = {}, gaps = new Map<string, Gap>();
   const bases: PointHead[] = [], failures: FsError[] = [];
-  let lostEnd: string | null = null, hasSoundEnd = false;
+  const soundEnds: PointHead[] = [], lostEnds: { after: PointHead | undefined; why: string }[] = [];
   for (const source of usable) {
     const found = await readTarget(source).catch(unreadable);
     if (found instanceof Error) {
       failures.push(found);
-      lostEnd = found.message;
+      lostEnds.push({ after: undefined, why: found.message });
       continue;
     }
     const { pointList: { target, live, base, unreadable: unread, lastNr }, mark } = found;
     const end = unread.find(({ nr }) => nr === lastNr);
-    lostEnd = end?.error.message ?? lostEnd;
-    hasSoundEnd ||= live.length > 0 && end === undefined;
+    const last = live.at(-1)?.head;
+    if (end !== undefined) lostEnds.push({ after: last, why: end.error.message });
+    else if (last !== undefined) soundEnds.push(last);
     for (const { error } of unread) failures.push(error);
     for (const gap of found.pointList.gaps) gaps.set(gapKey(gap), gap);
     if (base !== null) bases.push(base.head);
     copies.push(live.map(({ head }) => ({ target, head })));
     marks[target.name] = mark;
   }
-  const whole = {
-    gaps: [...gaps.values()],
-    bases,
-    failures,
-    lostEnd: hasSoundEnd ? null : lostEnd,
-  };
+  // A target that is behind cannot stand in for another target's lost head.
+  const lostEnd =
+    lostEnds.findLast(({ after }) =>
+      !soundEnds.some((head) => after === undefined || comparePoints(head, after) > 0)
+    )?.why ?? null;
+  const whole = { gaps: [...gaps.values()], bases, failures, lostEnd };
   return { points: grouped(copies.flat()), marks, whole };
 }
 

@@ -12,7 +12,13 @@
 
 import * as v from "valibot";
 import type { FsError } from "../../../fs/io/errors.ts";
-import { DamageError, rethrowIfFatal, SpoolError, TargetError } from "../../base/errors.ts";
+import {
+  DamageError,
+  isObstacle,
+  rethrowIfFatal,
+  SpoolError,
+  TargetError,
+} from "../../base/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
 import { ID } from "../../base/json.ts";
 import { BASES, slotsIn } from "../../stored/catalog/point_list.ts";
@@ -58,8 +64,12 @@ async function inventoryOf(
   unrecorded: (newest: Point | undefined) => Promise<string[] | null>,
 ): Promise<Inventory> {
   const { env, sources, tell } = reading;
-  for (const { message } of [...sources.unusable, ...findings.failures]) {
-    tell({ kind: "note", path: null, message });
+  // A target or head that cannot be read now may hold newer restore points and packs, so no answer
+  // is complete without it. A head that is lost for good is only noted here, because its readers
+  // report the damage if no other target has that point.
+  for (const failure of [...sources.unusable, ...findings.failures]) {
+    const isUnread = sources.unusable.some((e) => e === failure) || isObstacle(failure);
+    tell({ kind: isUnread ? "damage" : "note", path: null, message: failure.message });
   }
   using loading = new DisposableStack();
   const inventory = loading.use(new Inventory(index, findings, reading));

@@ -49,14 +49,14 @@ export interface RestoreShare {
 
 /**
  * - `restored`: created, or would be in a dry run.
- * - `note`: worth reporting, but nothing is missing. An example is an unreachable target.
+ * - `note`: worth reporting, but nothing is missing. An example is a bad copy beside a good one.
  *
  * The other outcomes are problems:
  * - `differs`: something else has the name, and is left as it is.
  * - `outdated`: restored with earlier contents, since the last contents have no copy. Or restored
  *   from a copy that was made while the file was being changed.
  * - `no-copy`: not restored, since no version of the file has a copy.
- * - `damage`: a part of the archive cannot be read.
+ * - `damage`: a part of the archive cannot be read, now or for good. It can be a whole target.
  * - `failed`: any other failure. For example, the archive does not know the path, or the volume
  *   refused the path or one of its attributes.
  */

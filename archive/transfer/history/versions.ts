@@ -72,6 +72,10 @@ async function versionsIn(
     tell({ kind: "damage", path: null, message });
     await inventory.packed.loadSince(0);
   }
+  const { lostEnd } = inventory.history;
+  if (lostEnd !== null) {
+    tell({ kind: "damage", path: null, message: `the newest versions may be missing: ${lostEnd}` });
+  }
   let lastContents = "";
   for (const era of inventory.eras.toReversed()) {
     for (const { record, time, until } of await foundIn(inventory, era, path)) {
@@ -95,7 +99,7 @@ async function versionsIn(
   for (const gap of history.gaps) {
     if (!times.some((time) => gap.from < time && time <= gap.to)) continue;
     const message = `${gapText(gap, zone)}: what changed then is listed too late, or not at all`;
-    tell({ kind: "note", path: null, message });
+    tell({ kind: "damage", path: null, message });
   }
   return versions;
 }

@@ -13,7 +13,7 @@
 import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { type InodeRecord, storedTime } from "../../stored/catalog/record.ts";
-import { compareOnline } from "../read/compare.ts";
+import { compareOnline, PARTLY_OFFLINE } from "../read/compare.ts";
 import { dataKeyOf } from "../../stored/pack/editions.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { REPAIR_ADVICE } from "../../stored/state/damage.ts";
@@ -42,8 +42,11 @@ class Same {
 }
 
 type Unproven =
-  /** The file seems to be the same, since its size, version and mtime match. */
-  | { readonly is: "uncompared"; readonly why: string }
+  /**
+   * The file seems to be the same, since its size, version and mtime match. `isUnread` means that
+   * the comparison needed a part of a pack, and could not read it.
+   */
+  | { readonly is: "uncompared"; readonly why: string; readonly isUnread: boolean }
   | {
     readonly is: "different";
     readonly in: "contents" | "fields" | "soundness";
@@ -80,8 +83,8 @@ async function compareContents(
   info: InodeInfo,
   { record, pieces }: Item,
 ): Promise<Unproven | null> {
-  const uncompared = (why: string): Unproven =>
-    seemsToBe(info, record) ? { is: "uncompared", why } : OTHER_CONTENTS;
+  const uncompared = (why: string, isUnread = false): Unproven =>
+    seemsToBe(info, record) ? { is: "uncompared", why, isUnread } : OTHER_CONTENTS;
   if (info.size !== record.size) return OTHER_CONTENTS;
   if (info.size === 0) return null;
   if (pieces === null) return uncompared("it has no copy");
@@ -105,7 +108,7 @@ async function compareContents(
   if (offline.some((piece) => !own.has(cutOf(piece)))) {
     return uncompared("it is offline, and was copied in other pieces");
   }
-  return doubt === null ? null : uncompared(doubt);
+  return doubt === null ? null : uncompared(doubt, doubt !== PARTLY_OFFLINE);
 }
 
 /** Returns why the pieces may be unreadable according to the listings and records, or null. */

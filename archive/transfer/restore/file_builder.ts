@@ -339,7 +339,11 @@ export class FileBuilder {
       }
     } else if (match.is === "uncompared") {
       counts.uncompared++;
-      context.tell("note", path, `exists, and was not compared: ${match.why}`);
+      context.tell(
+        match.isUnread ? "damage" : "note",
+        path,
+        `exists, and was not compared: ${match.why}`,
+      );
     } else {
       const { flaw } = match;
       if (flaw === null) counts.present++;

@@ -54,7 +54,11 @@ async function planAll(
     }
   }
   if (history.points.newest === undefined) {
-    tell({ kind: "note", path: null, message: "no catalog was found: only the packs are used" });
+    // The packs alone know no links, empty directories, renames or deletions, so they can give a
+    // named file, but not a tree.
+    const hasTree = paths.some((path) => plan.typeAt(path) === "directory");
+    const message = "no catalog was found: only the packs are used";
+    tell({ kind: hasTree ? "damage" : "note", path: null, message });
   }
   return time;
 }

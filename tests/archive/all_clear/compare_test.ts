@@ -107,6 +107,28 @@ allClear<Case>("compare: equal", cardTest, {
       (card) => overwrite(card.at("one")),
       /^one different: it has other contents$/,
     ),
+    async "a folder gets the name that another folder had at the last restore point"(card, rig) {
+      const { disk } = rig,
+        move = (from: string, to: string) => disk.rename(disk.at(from), disk.at(to));
+      move("shoot", "incoming");
+      rig.file("shoot/one");
+      await rig.once();
+      move("shoot", "other");
+      move("incoming", "shoot");
+      const refusal = /^one unsafe: no restore point on a has it yet\nsub.two unsafe: /;
+      assert.match(await card.compare(), refusal);
+      rig.places.b.fault = "away";
+      await rig.once();
+      rig.places.b.fault = null;
+      assert.match(await card.compare(), /^one unsafe: no restore point on b has it yet/);
+      await rig.once();
+      assert.equal(await card.compare(), "receipt");
+    },
+    async "a file gets a second name in its folder"(card, { disk }) {
+      disk.link(disk.lookup(disk.at("shoot/one"))!, disk.at("shoot/again"));
+      fs.renameSync(card.at("one"), card.at("again"));
+      assert.match(await card.compare(), /^again unsafe: no restore point/);
+    },
     "the volume has a link in place of a directory": refusedAfter((_, { disk }) => {
       disk.rename(disk.at("shoot/sub"), disk.at("shoot/real"));
       disk.create(disk.at("shoot/sub"), { mode: S_IFLNK | 0o777, target: "real" });
@@ -166,9 +188,14 @@ allClear<Case>("compare: equal", cardTest, {
       for (const [from, to] of [["one", "x"], ["sub/two", "one"], ["x", "sub/two"]]) {
         disk.rename(disk.at(`shoot/${from}`), disk.at(`shoot/${to}`));
       }
-    }, /has changed meanwhile/),
+    }, /^one unsafe: no restore point/),
   },
   trickle: {
+    async "a release, and new files in the folders above, do not withhold it"(card, rig) {
+      await rig.release({ wait: true });
+      for (const path of ["top", "shoot/note", "shoot/sub/note"]) rig.file(path);
+      assert.equal(await card.compare(), "receipt");
+    },
     async "new files beside the counterparts do not withhold it"(card, rig) {
       const afterReading = () => void rig.file("shoot/sub/note");
       assert.equal(await card.compare({ afterReading }), "receipt");
@@ -193,7 +220,7 @@ allClear<Case>("compare: equal", cardTest, {
       ),
   },
   advice: {
-    async "a new file waits for its copy, and a link or empty directory for a point"(card, rig) {
+    async "a new file waits for its copy, and every new name for a point"(card, rig) {
       const { disk } = rig;
       card.add("new");
       fs.symlinkSync("one", card.at("link"));
@@ -204,7 +231,7 @@ allClear<Case>("compare: equal", cardTest, {
       await rig.copy();
       assert.match(
         await card.compare(),
-        /^empty unsafe: no restore .*\nlink unsafe: no restore .*$/,
+        /^empty unsafe: no restore .*\nlink unsafe: no restore .*\nnew unsafe: no restore .*$/,
       );
       await rig.once();
       assert.equal(await card.compare(), "receipt");

@@ -54,6 +54,26 @@ allClear<Case>("wait: done", (title, body) => Deno.test(title, async () => body(
       assert.match(shortfall!, /in.one: it has since been released$/);
       assert.deepEqual([status.online.files, status.failed.files], [1, 1]);
     },
+    async "a write ends a file's hold"({ rig, disk, one, user, said, ready }) {
+      const id = await ready();
+      disk.write(one.ino, 0, rig.bytes(9));
+      assert.match(await said(id), /in.one: the request no longer holds it/);
+      const files = await Array.fromAsync(user.files(id));
+      assert.deepEqual(files.map(({ isUnheld, missing }) => [isUnheld, missing]), [[
+        true,
+        undefined,
+      ], [undefined, undefined]]);
+    },
+    async "one file is let go when all are online"({ user, said, ready }) {
+      const id = await ready();
+      await user.cancel(id, ["in/two"]);
+      assert.match(await said(id), /in.two: the request no longer holds it/);
+    },
+    async "an empty file needs no hold"({ disk, one, said, ready }) {
+      const id = await ready();
+      disk.truncate(one.ino, 0);
+      assert.equal(await said(id), "ready");
+    },
     async "the hold ends while the files are looked at"({ rig, said, ready }) {
       const id = await ready();
       rig.before(/describe/, () => rig.now += 2 * DAY, 2);

@@ -16,6 +16,7 @@ import { RestorePlan } from "../../../archive/transfer/restore_plan/plan.ts";
 import { adopt } from "../../../archive/transfer/restore/adopt.ts";
 import { restore } from "../../../archive/transfer/restore/restore.ts";
 import { STEP_STRIDE } from "../../helpers/long.ts";
+import { BLOCK } from "../model/disk.ts";
 import { ModelPlace } from "../model/target.ts";
 import { Scene } from "../transfer/restore/scene.ts";
 import { allClear } from "./table.ts";
@@ -169,6 +170,17 @@ allClear("already there", test, {
     async "a target that came late has newer contents"() {
       const s = await withLateTarget((s) => s.put("plan", "PLAN"));
       assert.deepEqual([await isThere(s, "lab/log"), await isThere(s, "plan")], [true, false]);
+    },
+    async "the comparison needs a pack's map of holes, and cannot read it"() {
+      const s = await archived(["a"]), ino = s.disk.put("sparse", new Uint8Array(0));
+      s.disk.write(ino, 3 * BLOCK, s.bytes(BLOCK));
+      await s.run();
+      // Staging fills holes with zeros where it cannot punch them.
+      s.edit("sparse").blocks.set(0, new Uint8Array(BLOCK));
+      assert.ok(await isThere(s, "sparse"));
+      const away = new TargetError("a", "unavailable", "no reply");
+      const step = (what: string) => /read packs/.test(what) ? Promise.reject(away) : undefined;
+      assert.deepEqual(await s.restore({ paths: ["sparse"] }, s.env({ step })), ["damage sparse"]);
     },
     async "a target that came late has tighter permissions"() {
       const s = await withLateTarget((s) => s.edit("plan").mode = 0o100600);

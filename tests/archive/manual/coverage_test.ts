@@ -8,7 +8,7 @@ import { examplesOf, examplesOn, isNamedBy, mismatchOf } from "./examples.ts";
 /** The commands of tape need drives: tests/kernels/tape.ts has an emulator, and tape/ a model. */
 const NOT_RUN = [
   "failures#take-a-drive-or-cartridge-out-of-service",
-  "leaving#tapes",
+
   // These set up a server, which is not this program.
   "s3#azure-google-cloud-and-sftp-through-rclone",
   "s3#a-self-signed-certificate",

@@ -1,6 +1,7 @@
 /** The life of a target's keys, by the manual. */
 
 import { procedureTest, shown } from "./procedure.ts";
+import { unpackingLoop } from "./unpacking.ts";
 
 procedureTest(
   "the examples of encryption",
@@ -8,7 +9,8 @@ procedureTest(
   seq 100000 >report
   ${shown("encryption#set-it-up")}
   is "$(grep -rl report /srv/vault || true)" ""
-  ${shown("leaving#encrypted-or-compressed-packs/1")}
+  mkdir unpacked
+  (cd unpacked; ${unpackingLoop("compressed and encrypted", "/srv/vault", "../safe.key")})
   cmp report unpacked/report
   ${shown("encryption#if-the-agents-key-is-lost", {}, {}, { exit: 1 })}
   cmp report $MNT/report

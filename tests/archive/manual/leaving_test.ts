@@ -19,6 +19,8 @@ procedureTest(
   for copy in new unpacked; do fields /srv/$copy | diff fields -; done
 
   refused 'is in target nas' archive export --to /srv/nas/out
+  mkdir alias; mount --bind /srv/nas alias
+  refused 'is in the target at .*/alias' archive export --to alias/new/out; umount alias
   refused 'original exists' archive export --tar original
   refused 'standard output: No space left' bash -c "scoutfs archive export --tar - >/dev/full"
   mkdir small; mount -t tmpfs -o size=1m small small

@@ -33,7 +33,8 @@ procedureTest(
   is $(wc -l <notes.txt) 2; is $(wc -l <notes-old.txt) 1; umount /mnt/past; wait $past
   ${shown("../users#fetch-files-before-you-need-them")}
   fill /media/card/shoot/a.mov 3M; fill /media/card/shoot/b.mov 2M; chown -R alice /media/card
-  as_user cp -r /media/card/shoot 2026; archive copy 2026/shoot/a.mov
+  record() { cd $top; stop_agent; archive run --once; start_agent; cd $home; }
+  as_user cp -r /media/card/shoot 2026; archive copy 2026/shoot/a.mov; record
   ${shown("../users#check-before-you-delete-an-original/1", { exit: 1 })}
   archive copy 2026/shoot/b.mov
   ${shown("../users#check-before-you-delete-an-original/2")}

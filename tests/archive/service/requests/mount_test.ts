@@ -136,3 +136,25 @@ END
   wait $client; has "$(<client)" 'online:.*1'
   cmp original $MNT/a; stop_agent; down`,
 );
+
+adminTest(
+  "a user who reaches the volume by other names stages listed links, and sees her project's quota",
+  String.raw`. '${WORDS}'
+  install_for_users; configure nas; archive init
+  mkdir -p $MNT/lab/{raw,inputs} $MNT/other bound; ln -s $MNT/lab link; mount --bind $MNT/lab bound
+  for name in link bound; do cp original $MNT/lab/raw/$name; ln -s $PWD/$name/raw/$name link/inputs; done
+  archive release -r --wait $MNT; start_agent
+  find -L link/inputs -type f >list
+  has "$(user stage --files-from list)" '^staged 0 files'
+  user wait $(user stage --detach --for 3d --files-from list)
+  is_online $MNT/lab/raw/link; is_online $MNT/lab/raw/bound
+
+  scoutfs set-attr-x -p 7 $MNT/lab; scoutfs set-attr-x -p 8 $MNT/other; chgrp 55 $MNT/lab; chmod g+s $MNT/lab
+  cp original $MNT/lab/full
+  for account in project\ {7,8} group\ {55,56}; do archive quota set --$account --bytes 1M; done
+  told=$(user quota bound)
+  has "$told" 'project 7 +- +1.00 M.* full: no writing'; has "$told" 'group 55 +- '
+  is "$(grep -c 'project 8\|group 56' <<<"$told")" 0
+  stop_agent; umount bound; down
+`,
+);

@@ -67,6 +67,9 @@ async function restored(y: Yard, at?: number, path = "big"): Promise<[string, ..
   return [sumOf(other, path), ...problems];
 }
 
+/** The problem that a restore reports if it has only the packs. */
+const NO_CATALOG = "damage";
+
 function withoutCatalog(y: Yard): Yard {
   const other = y.fork();
   other.drop("catalog/");
@@ -109,7 +112,7 @@ Deno.test("after an upgrade a changed file shares the chunks of format 2, and th
   const shared = piecesOf(y, ino).filter(({ within }) => within);
   assert.deepEqual(new Set(shared.map(({ table }) => table!.chained)), new Set([undefined, true]));
   await assertStagesAlike(y, ino);
-  assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y)]);
+  assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y), NO_CATALOG]);
 });
 
 Deno.test("an append, a change and a truncation store their chunks and the last one", async () => {
@@ -127,7 +130,7 @@ Deno.test("an append, a change and a truncation store their chunks and the last 
     assert.equal(await storedBy(y, change), bytes, `${change}`);
     states.push([y.now, sumOf(y)]);
     await assertStagesAlike(y, ino);
-    assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y)]);
+    assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y), NO_CATALOG]);
   }
   for (const [at, sum] of states) assert.deepEqual(await restored(y, at), [sum]);
 });
@@ -201,7 +204,7 @@ for (const format of [2, 3]) {
     assert.equal(piecesOf(y, ino).filter(({ within }) => within).length, 2);
     await assertStagesAlike(y, ino);
     assert.deepEqual(await restored(y, then), [sum]);
-    assert.deepEqual(await restored(withoutCatalog(y)), [sum]);
+    assert.deepEqual(await restored(withoutCatalog(y)), [sum, NO_CATALOG]);
     // What only the last version shares stays when the version that stored it has expired.
     await y.days(KEEP + GRACE);
     await assertStagesAlike(y, ino);
@@ -285,7 +288,10 @@ Deno.test("a file that never rests gets a marked copy, which restores and releas
   for (const site of [y, withoutCatalog(y)]) {
     const [sum, ...problems] = await restored(site);
     assert.equal(sum, sha256Of(y.disk.read(ino, 0, size)));
-    assert.deepEqual(new Set(problems), new Set(["outdated big"]));
+    assert.deepEqual(
+      new Set(problems),
+      new Set(["outdated big", ...site === y ? [] : [NO_CATALOG]]),
+    );
   }
   y.now += 120_000;
   assert.ok(await storedBy(y, () => {}) < 2 * CHUNK);
@@ -435,5 +441,5 @@ Deno.test("a pack that was opened before an upgrade takes a changed file whole",
   y.disk.write(ino, 0, y.bytes(1));
   await add(ino);
   await copier.packs.finish();
-  assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y)]);
+  assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y), NO_CATALOG]);
 });

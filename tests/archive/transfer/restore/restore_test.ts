@@ -31,7 +31,7 @@ Deno.test("a lost volume comes back offline from one target, and again after ado
   for (let loss = 0; loss < 3; loss++) {
     s.lose();
     const env = s.env();
-    assert.deepEqual(await s.restore({ all: true }, env), []);
+    assert.deepEqual(await s.restore({ all: true }, env), ["damage"]);
     assert.deepEqual(env.monitor.done.restored, env.monitor.expected);
     assert.equal(s.disk.usedBytes, 0);
     const file = s.disk.tree().get("pieces")!;
@@ -196,7 +196,7 @@ Deno.test("packs alone restore the files", async () => {
   s.drop("catalog/");
   s.drop("labels/");
   s.lose();
-  assert.deepEqual(await s.restore(), []);
+  assert.deepEqual(await s.restore(), ["damage"]);
   assert.deepEqual(await s.texts(), texts);
   assert.equal(s.edit("home/link").links.length, 2);
   assert.equal(s.edit("home/user").mode, 0o40700);

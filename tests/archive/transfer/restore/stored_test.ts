@@ -79,13 +79,16 @@ Deno.test("an archive of format 3 is restored", () => assertRestores("format3.js
 Deno.test("the packs of an archive of format 3 give its files without the catalog", async () => {
   const { s, texts } = await load("format3.json.gz");
   s.drop("catalog/");
-  assert.deepEqual([await restoreAll(s), await s.texts()], [[], texts]);
+  assert.deepEqual([await restoreAll(s), await s.texts()], [["damage"], texts]);
 });
 
 Deno.test("the packs of an archive of format 2 give its files without the catalog", async () => {
   const { s, texts } = await load("format2.json.gz");
   s.drop("catalog/");
-  assert.deepEqual([await restoreAll(s), await s.texts()], [UNFINISHED_OR_MARKED, texts]);
+  assert.deepEqual([await restoreAll(s), await s.texts()], [
+    ["damage", ...UNFINISHED_OR_MARKED],
+    texts,
+  ]);
 });
 
 for (const how of ["adopted", "upgraded"]) {

@@ -15,8 +15,7 @@ import { rule, type Site } from "../../../model/site.ts";
 import { GRACE, KEEP, textOf, textsOf, Yard } from "../../../upkeep/reclaim/yard.ts";
 import { DAY_MS } from "../../../../../archive/base/policy/units.ts";
 import { TapeSite } from "../tape/site.ts";
-import { BOTH, configure, joined, KEY, MIB, newKey, readAll, sh, wrapped } from "./fixtures.ts";
-import { examplesOf } from "../../../manual/examples.ts";
+import { BOTH, configure, joined, KEY, MIB, newKey, readAll, wrapped } from "./fixtures.ts";
 
 const OTHER = newKey();
 type Settings = Record<string, EncodingSettings>;
@@ -247,12 +246,6 @@ Deno.test("tape: batches are encrypted, and come back from the cartridges alone"
   // The cartridges' own framing is tar.
   assert.deepEqual(secretsIn(site.library.all.flatMap((c) => c.files().flat())), ["ustar"]);
   assert.ok(first.files().some(([head]) => head && decodeHead(head)?.kind === "manifests"));
-  const byHand = examplesOf("leaving#encrypted-or-compressed-packs/2").slice(1)
-    .map(({ command }) => command).join("").trim().replace("safe.key", KEY.file);
-  const pack = first.files().find(([head]) => decodeHead(head)?.kind === "pack")!;
-  // Packs are encoded at the same time, so any of them may be the first.
-  const path = `${sh(`cat >file; set +o pipefail; ${byHand}; ls d/*`, Buffer.concat(pack))}`.trim();
-  assert.ok(sh(`cat ${path}`).equals(contents.get(path)!));
   await site.loseAll();
   assert.doesNotMatch(await site.admin((admin) => admin.rebuild([])), /failed/);
   const rebuilt = site.library.sum("reads");
