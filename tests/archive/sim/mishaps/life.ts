@@ -52,7 +52,7 @@ export class MishapLife {
   readonly #administrator: Administrator;
   #hasRepacked = false;
 
-  constructor(seed: number, tally: Map<string, number>) {
+  constructor(private readonly seed: number, tally: Map<string, number>) {
     const world = this.world = new World(seed, tally), duties = noDuties();
     const claims = this.#claims = new Claims(world);
     this.#index = new IndexCheck(world.site);
@@ -66,14 +66,12 @@ export class MishapLife {
     await initArchive(site.env());
     this.#write(8);
     await opening(runOnce)(site.env());
+    // Later an import is rare, since it needs a volume that the storms have left able to take files.
+    if (this.seed % 10 === 2) await this.#happen("source is imported");
     for (let episode = 0; episode < EPISODES; episode++) {
       await this.#storm(2);
       for (let left = world.pick([1, 1, 2]); left > 0; left--) {
-        await this.#mishaps.happen(
-          world.pick(AT_REST),
-          () => this.#copyWithoutPoint(),
-          () => this.#exchangeTarget(),
-        );
+        await this.#happen(world.pick(AT_REST));
         await this.#look();
         await this.#storm(world.pick([0, 1, 3]));
       }
@@ -88,6 +86,14 @@ export class MishapLife {
     await requireNothingToDo(site);
     await this.#requireReadable();
     await requireWorkBesideSilence(site, world.names);
+  }
+
+  #happen(mishap: typeof AT_REST[number]): Promise<void> {
+    return this.#mishaps.happen(
+      mishap,
+      () => this.#copyWithoutPoint(),
+      () => this.#exchangeTarget(),
+    );
   }
 
   #write(calls: number): void {
