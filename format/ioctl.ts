@@ -82,6 +82,8 @@ export const IOC_WAIT_OP_WRITE = 2;
 export const IOC_WAIT_OP_CHANGE_SIZE = 4;
 /** Our own flag for DATA_WAITING, which makes it fill in each entry's `needsAll` and `uid`. */
 export const IOC_DATA_WAITING_DETAILS = 1n << 63n;
+/** Our own bit in DATA_WAIT_ERR's `op`: fail only the calls of the uid in the upper 32 bits. */
+export const IOC_WAIT_OF_USER = 1n << 31n;
 
 // Flags of an alloc_detail entry
 export const IOC_ALLOC_DETAIL_META = 1;

@@ -12,6 +12,8 @@
  *   mount reports that its writers are short of space.
  * - `beat` never waits for a search or a target. Otherwise the mounts would mistake a busy keeper
  *   for a dead one.
+ * - A failing target stops the count of progress only if the writers need space that depends on
+ *   that target (transfer/space/prospect.ts).
  * - A search begins only after the previous search's refusal has been written to the volume.
  */
 
@@ -21,17 +23,20 @@ import {
   type WriterReport,
 } from "../../format/archive_space.ts";
 import { SM_SIZE } from "../../format/constants.ts";
-import { describeReadable } from "../stored/state/inodes.ts";
+import type { Supply } from "../base/space_claims.ts";
+import { survey, type SurveyedFile } from "../stored/copies/survey.ts";
 import type { Agent } from "../agent.ts";
-import { copyCursor } from "../stored/state/copy_cursor.ts";
 import { requeueReassigned } from "../transfer/copy/reassigned.ts";
 import type { Member } from "../transfer/nodes/member.ts";
 import type { Pressure } from "../transfer/space/pressure.ts";
-import { freeableBytes } from "../transfer/space/supply.ts";
+import { alertUnfinished } from "../transfer/space/oversized.ts";
+import { isHopeless, type Need, prospectOf, Stall } from "../transfer/space/prospect.ts";
+import { GRACE_MS, queuedForReleasing } from "../transfer/space/release_queue.ts";
+import { onlyFree, SupplyCount, uncopiedFiles } from "../transfer/space/supply.ts";
 import { stagingReserve } from "../transfer/space/watermarks.ts";
 import { MAX_PAUSE_MS } from "../transfer/stage/waits.ts";
 import { awaitCommits } from "../stored/state/barrier.ts";
-import { FOREVER, RELEASABLE, START, TO_COPY } from "../stored/state/queues.ts";
+import { RELEASABLE, START } from "../stored/state/queues.ts";
 import {
   filesBeingWritten,
   isFresh,
@@ -42,7 +47,7 @@ import {
 } from "../stored/state/space.ts";
 import { BlockedWriters } from "./blocked_writers.ts";
 import { attempt } from "./job.ts";
-import { APPLYING_RULES, freeReserved } from "./space_jobs.ts";
+import { APPLYING_RULES, freeReserved, lacksStagingRoom } from "./space_jobs.ts";
 
 export const BEAT_MS = 500;
 /**
@@ -57,6 +62,8 @@ const LEASE_MS = 10_000;
 const MOST_BEAT_MS = 2000;
 const DEAD_REPORT_MS = 10 * REPORT_EVERY_MS;
 const RENEWAL_POLL_MS = 250;
+/** A refused writer's file is reported as too large if it occupies more than this share of the device. */
+const OVERSIZED_SHARE = 1 / 2;
 /**
  * How long extra space stays reserved for a reader after copying has stopped. This is long enough
  * for the next attempt to stage the reader's file.
@@ -79,11 +86,13 @@ async function areReportsRenewed(agent: Agent): Promise<boolean> {
   return false;
 }
 
-/** Returns the inode among `inos` that has the most online data, if that exceeds `leastBytes`. */
-async function largestOf({ volume }: Agent, inos: ReadonlySet<number>, leastBytes: number) {
-  return (await describeReadable(volume, [...inos]))
-    .filter(({ onlineBlocks }) => onlineBlocks * SM_SIZE > leastBytes)
-    .sort((a, b) => b.onlineBlocks - a.onlineBlocks).at(0)?.ino;
+const onlineBytesOf = ({ info }: SurveyedFile): number => info.onlineBlocks * SM_SIZE;
+
+/** Returns the file among `inos` that has the most online data, if that exceeds `leastBytes`. */
+async function largestOf(agent: Agent, inos: ReadonlySet<number>, leastBytes: number) {
+  return (await survey(agent, [...inos].map((ino) => ({ ino })))).files
+    .filter((file) => onlineBytesOf(file) > leastBytes)
+    .sort((a, b) => onlineBytesOf(b) - onlineBytesOf(a)).at(0);
 }
 
 export class Forecaster {
@@ -96,7 +105,9 @@ export class Forecaster {
   readonly #blocked = new BlockedWriters();
   #stepsTowardRoom = 0;
   #uncopiedMs = 0;
-  #stall = { ms: 0, isOutage: false };
+  #stall = new Stall();
+  /** What the writers needed at the last search, and what that search found for them. */
+  #found: { need: Need; supply: Supply } | null = null;
   #hasFoundNothing = false;
   #isRefusalDue = false;
   #refuseFirst: number | undefined;
@@ -125,11 +136,14 @@ export class Forecaster {
     this.#beatAt = now;
     // A new keeper continues its predecessor's count of the time without progress. Otherwise a
     // keeper that keeps crashing would keep writers waiting for ever.
-    if (isNew) this.#stall = { ms: old?.stalledMs ?? 0, isOutage: old?.isOutage === true };
-    const isFailing = agent.targets.keys().some((name) => agent.destinations.isFailing(name));
-    // Do not count copying as progress while a target is failing. A file that keeps changing could
-    // be copied to the other targets for ever.
-    const isCopying = this.#isCopying(agent) && !isFailing;
+    if (isNew) this.#stall = new Stall(old?.stalledMs, old?.isOutage);
+    this.pressure.lacksStagingRoom = lacksStagingRoom(agent, this.member);
+    if (!isAsked) this.#found = null;
+    const isOutage = this.#found !== null &&
+      prospectOf(agent, this.#found.need, this.#found.supply).kind === "outage";
+    // Do not count copying as progress while the writers depend on a failing target. A file that
+    // keeps changing could be copied to the other targets for ever.
+    const isCopying = this.#isCopying(agent) && !isOutage;
     this.#uncopiedMs = isCopying ? 0 : this.#uncopiedMs + ms;
     const hasFreed = this.#hasFreed = this.pressure.freedBytes > this.#freedBytes;
     this.#freedBytes = this.pressure.freedBytes;
@@ -140,11 +154,8 @@ export class Forecaster {
     const backlog = agent.progress.backlog = blocked.backlog;
     const hasProgress = isCopying || hasGained || (hasFreed && backlog === null);
     const hasNoWork = this.#hasFoundNothing || total - free <= above * total;
-    if (hasProgress || hasNoWork) this.#stall = { ms: 0, isOutage: false };
-    // When a target begins to fail, restart the count of the time without progress. Writers then
-    // wait the whole `write_wait` for that target, however long they had already waited.
-    else if (isAsked && isFailing && !this.#stall.isOutage) this.#stall = { ms: 0, isOutage: true };
-    else if (isAsked) this.#stall.ms += ms;
+    if (hasProgress || hasNoWork) this.#stall.reset();
+    else if (isAsked) this.#stall.add(ms, isOutage);
     if (!isAsked) this.#hasFoundNothing = false;
     const isStalled = this.#stall.ms > policy.writeWaitMs;
     const isRefusal = isAsked && (this.#isRefusalDue || isStalled);
@@ -229,7 +240,7 @@ export class Forecaster {
    * freed. If none can, the next `beat` publishes a refusal.
    */
   async search(agent: Agent): Promise<void> {
-    const { volume, clock, policy } = agent, blocked = this.#blocked;
+    const { volume, policy } = agent, blocked = this.#blocked;
     const { hasWriters, freedBytes, isUrgent } = this.pressure,
       hasRoomCome = this.#hasFreed || !isUrgent;
     if (!hasWriters || this.#isRefusalDue || (hasRoomCome && !blocked.isOn)) return;
@@ -245,37 +256,13 @@ export class Forecaster {
       });
     }
     const { total, free } = await volume.dataSpace();
-    const reserve = stagingReserve(policy.release.above, total), now = clock.now();
-    // Walk the queues in the order in which files pass through them, so that a file that moves on
-    // during the search is not missed.
-    const walks = [
-      volume.walk("committed_data_seq", await copyCursor(agent), seq),
-      TO_COPY.walk(volume, FOREVER),
-      RELEASABLE.walk(volume, now),
-    ];
-    const forReserve = Math.max(0, reserve - free);
-    const forBulk = Math.max(0, reserve + (blocked.isOn ? blocked.ampleRoom : 0) - free);
-    let freeable = await freeableBytes(agent, walks, { enough: forBulk, seq });
-    // Also count the files that were closed during this search, since their space can now be freed.
-    // Otherwise writers on other mounts, which cannot know of these files, would accept an outdated
-    // refusal.
-    const stillWritten = await filesBeingWritten(agent);
-    const finished = [...written.difference(stillWritten)].map((ino) => ({ ino }));
-    freeable += await freeableBytes(agent, [[finished]], {
-      enough: forBulk - freeable,
-      seq: Infinity,
-    });
-    blocked.isLastRoom = blocked.isOn && freeable < forBulk;
-    const lack = forReserve - freeable;
-    // Count the recently staged files as freeable only if their size exceeds the missing bytes by
-    // half the reserve. While somebody is reading, a little staged data is always present, and its
-    // space never reaches the writers.
-    const staged = [RELEASABLE.walk(volume, FOREVER, { seq: now + 1, ino: 0 })];
-    const enough = lack + reserve / 2;
-    const isFound = lack < 0 || await freeableBytes(agent, staged, { enough, seq }) > enough;
+    const reserve = stagingReserve(policy.release.above, total);
+    const count = new SupplyCount(agent, onlyFree({ total, free }, {}), seq);
+    const { isFound, freeable, stillWritten } = await this.#countForWriters(agent, count, written);
     if (!isFound) await freeReserved(agent, { isUrgent: true });
     await volume.sync();
-    if (!isFound) this.#refuseFirst = await largestOf(agent, stillWritten, reserve);
+    const largest = isFound ? undefined : await largestOf(agent, stillWritten, reserve);
+    if (!isFound) this.#refuseFirst = largest?.info.ino;
     // The search did not count files that were released while it ran, so check the space again.
     const freeNow = (await volume.dataSpace()).free;
     const hasCome = (freeNow > free && freeNow + freeable > reserve) ||
@@ -285,5 +272,47 @@ export class Forecaster {
     // that fill the device.
     const isIdle = total - free <= policy.release.above * total && this.#longestWaitMs === 0;
     this.#isRefusalDue = this.#hasFoundNothing = !isFound && !hasCome && !isIdle;
+    // While more than the reserve is free, the writer is only slowed, and may still finish its file.
+    const isRefused = this.#hasFoundNothing && freeNow <= reserve;
+    if (isRefused && largest && onlineBytesOf(largest) > OVERSIZED_SHARE * total) {
+      alertUnfinished(agent, largest, total);
+    }
+  }
+
+  /**
+   * Counts the space that can be freed for the writers. `written` are the files that they were
+   * writing when the search began. `isFound` is false if the writers can never get any space.
+   */
+  async #countForWriters(agent: Agent, count: SupplyCount, written: ReadonlySet<number>) {
+    const { volume, clock, policy } = agent, { supply, seq } = count;
+    const reserve = stagingReserve(policy.release.above, supply.total), now = clock.now();
+    const blocked = this.#blocked, { total } = supply;
+    const needOf = (room: number) => ({
+      bytes: Math.min(total, Math.max(reserve + room, supply.free + 1)),
+      stopsWriters: true,
+    });
+    let need = needOf(blocked.isOn ? blocked.ampleRoom : 1);
+    // Walk the queues in the order in which files pass through them, so that a file that moves on
+    // during the search is not missed.
+    const uncopied = await uncopiedFiles(agent, this.member.peers.values(), seq);
+    await count.until(need, [...uncopied, ...queuedForReleasing(agent, now)]);
+    // Also count the files that were closed during this search, since their space can now be freed.
+    // Otherwise writers on other mounts, which cannot know of these files, would accept an outdated
+    // refusal.
+    const stillWritten = await filesBeingWritten(agent);
+    let prospect = await count.addClosed(need, written.difference(stillWritten));
+    blocked.isLastRoom = blocked.isOn && isHopeless(prospect);
+    if (isHopeless(prospect)) prospect = prospectOf(agent, need = needOf(1), supply);
+    const freeable = prospect.kind === "none" ? prospect.most - supply.free : Infinity;
+    // Count the recently staged files only if their size exceeds the missing bytes by half the
+    // reserve. While somebody is reading, a little staged data is always present, and its space
+    // never reaches the writers.
+    if (isHopeless(prospect)) {
+      need = { ...need, bytes: need.bytes + reserve / 2 };
+      const staged = RELEASABLE.walk(volume, clock.now() + GRACE_MS, { seq: now + 1, ino: 0 });
+      prospect = await count.until(need, [staged]);
+    }
+    this.#found = { need, supply };
+    return { isFound: !isHopeless(prospect), freeable, stillWritten };
   }
 }

@@ -11,6 +11,7 @@ import { NOTHING_DONE } from "../base/job_result.ts";
 import { SHARE } from "../base/pauses.ts";
 import { type Agent, agentOf } from "../agent.ts";
 import { type AgentIdentity, LOOK_MS, Member } from "../transfer/nodes/member.ts";
+import { findUnqueued } from "../transfer/copy/unqueued.ts";
 import { Mover } from "../transfer/copy/mover.ts";
 import { Relay } from "../transfer/nodes/relay.ts";
 import type { Archive } from "../stored/state/home.ts";
@@ -82,7 +83,7 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
     new FailureLog(agent.monitor, agent.clock.now, { host, pid });
   const { onVerdict, wantsVerdict = () => true } = options, isKeeper = () => member.term !== null;
   const scheduler = new JobScheduler([
-    endless("listing waiters", () => stager.serveWaiters()),
+    endless("listing waiters", () => stager.serveWaiters(findUnqueued)),
     {
       name: "asking the keeper",
       run: chore(() => relay.step()),

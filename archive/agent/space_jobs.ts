@@ -98,16 +98,19 @@ export function copying(pressure: Pressure, pass: Job["run"]): Job {
 }
 
 /**
+ * Whether any agent has recently lacked space for staging that copying or repairing may free. That
+ * can happen for a large file even while the device is far below its watermark.
+ */
+export const lacksStagingRoom = ({ staging, clock }: Agent, member: Member): boolean =>
+  staging.lacksRoomAt(clock.now()) || member.peers.values().some(({ lacksRoom }) => lacksRoom);
+
+/**
  * Returns a job that, when space is short, repairs the packs of the files that are next to be
  * released. An online file that has lost a copy cannot be released. Its pack is among the newest,
  * so the ordinary queue of repairs would reach it last.
  */
 export function repairingForSpace(pressure: Pressure, member: Member): Job {
-  // Also repair when a reader lacks space. That can happen for a large file even while the device
-  // is far below its watermark.
-  const isNeeded = ({ staging, clock }: Agent) =>
-    pressure.isUrgent || staging.lacksRoomAt(clock.now()) ||
-    member.peers.values().some(({ lacksRoom }) => lacksRoom);
+  const isNeeded = (agent: Agent) => pressure.isUrgent || lacksStagingRoom(agent, member);
   async function* nextToRelease(agent: Agent) {
     for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
       yield (await survey(agent, entries)).files;

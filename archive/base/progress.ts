@@ -50,6 +50,8 @@ export class AgentProgress {
    * may free space for writers.
    */
   stepsTowardRoom = 0;
+  /** The file of the last step that `stepsTowardRoom` has counted. */
+  workingOn: Pick<CopiedFile, "ino" | "dataSeq"> | undefined;
   /**
    * A counter that grows whenever the mount reports a change or has programs waiting for offline
    * data. Null if the mount does not report changes, or this process is not watching for them.
@@ -80,6 +82,8 @@ export class AgentProgress {
     const brings = backlog === null ||
       !this.openForWriting.has(ino) &&
         freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
-    if (brings) this.stepsTowardRoom++;
+    if (!brings) return;
+    this.stepsTowardRoom++;
+    this.workingOn = { ino, dataSeq };
   }
 }

@@ -1,6 +1,7 @@
 /**
  * Tracks the space on the data device that one process has set aside for the files that it is
- * staging. `transfer/space/room.ts` grants these claims, and releases other files to make room.
+ * staging, and the space that it has lacked. `transfer/space/room.ts` grants these claims, and
+ * releases other files to make room.
  */
 
 import { Slots } from "./slots.ts";
@@ -14,6 +15,25 @@ export interface SpaceClaim {
   /** The space that the file still needs. */
   bytes: number;
   readonly ended: Promise<void>;
+}
+
+/** The bytes that the data device has to offer to a wait (`transfer/space/supply.ts`). */
+export interface Supply {
+  readonly total: number;
+  readonly free: number;
+  /**
+   * The keeper, with the failing targets that its roster entry lists. Null if no keeper runs, so
+   * that nobody copies the `pending` files.
+   */
+  readonly keeper: { readonly failing?: readonly string[] } | null;
+  /** The bytes of files that can be released now, or as soon as their staging has ended. */
+  releasable: number;
+  /** The bytes of files that wait for an answer from `targets`, or for a copy on them. */
+  readonly pending: Map<string, { readonly targets: readonly string[]; readonly bytes: number }>;
+  /** The bytes of files that programs are writing, or that stage requests hold. */
+  inUse: number;
+  /** The bytes of files that could not be checked or copied. Infinity if the count gave up. */
+  unknown: number;
 }
 
 /**
@@ -43,7 +63,19 @@ export class SpaceClaims {
    * and `mostHeld` is the same limit for a file that a stage request holds online. Between the
    * times `from` and `until`, larger files are refused at once.
    */
-  refusal = { most: Infinity, mostHeld: Infinity, isOutage: false, from: 0, until: 0 };
+  refusal = { most: Infinity, mostHeld: Infinity, from: 0, until: 0 };
+  /**
+   * The last count of the supply, which may still be running. Between the times `from` and `until`,
+   * it also serves other files that need no more than `bytes`.
+   */
+  lastCount: { supply: Promise<Supply>; bytes: number; from: number; until: number } | null = null;
+  /**
+   * The files that are queued for releasing before the time `until` were found to wait for these
+   * failing targets (`transfer/space/release_queue.ts`).
+   */
+  blockedHead: { until: number; targets: readonly string[] } | null = null;
+  /** The file that was last refused as too large for the device, while its alert lasts. */
+  oversized: { ino: number; at: number } | null = null;
 
   /**
    * The size and time of the largest recent staging that lacked space, and for which writers should
@@ -56,8 +88,8 @@ export class SpaceClaims {
   }
 
   /**
-   * When a file was last refused with a `NoRoomError`, even if `lack` does not record that refusal.
-   * A file that is larger than the device does not count.
+   * When a file last lacked space that copying or repairing can free, even if `lack` does not record
+   * that shortage.
    */
   refusedAt = -Infinity;
 

@@ -213,12 +213,13 @@ export class DataWaiters {
 
   /**
    * DATA_WAIT_ERR: fails the waiters of blocks `first`…`last` that have one of the `op` bits, and
-   * returns their number.
+   * returns their number. With `uid`, it fails only that user's waiters.
    */
-  fail(ino: number, first: number, last: number, op: number, errno: number): number {
+  fail(ino: number, first: number, last: number, op: number, errno: number, uid?: number): number {
     let found = 0;
     for (const w of this.#of(ino)) {
       if (w.iblock < first || w.iblock > last || (w.op & op) === 0) continue;
+      if (uid !== undefined && w.details.uid !== uid) continue;
       this.#end(w, errno);
       found++;
     }

@@ -7,6 +7,7 @@
 import {
   IOC_DATA_WAITING_DETAILS,
   IOC_MOVE_BLOCKS_STAGE,
+  IOC_WAIT_OF_USER,
   IocDataWaitErr,
   IocDataWaiting,
   IocDataWaitingEntry,
@@ -216,7 +217,8 @@ export async function awaitNews(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
 }
 
 /**
- * The bits of DATA_WAIT_ERR's `op` that cause EINVAL. As in the reference, higher bits are ignored.
+ * The bits of DATA_WAIT_ERR's `op` that cause EINVAL. As in the reference, higher bits are ignored,
+ * unless they include our own `IOC_WAIT_OF_USER`.
  */
 const UNKNOWN_WAIT_OPS = 0x7f8n;
 /**
@@ -243,7 +245,9 @@ export async function dataWaitErr(fs: Fs, rq: IoctlRequest): Promise<IoctlReply>
   const size = BigInt(SM_SIZE);
   const first = clampU64(offset / size), last = clampU64((offset + count - 1n) / size);
   const errno = -err > MAX_FUSE_ERRNO ? EIO : Number(-err);
-  return returns(fs.waiters.fail(inode, first, last, Number(op & 7n), errno));
+  const isOfUser = (op & IOC_WAIT_OF_USER) !== 0n && !fs.options.referenceIoctls;
+  const uid = isOfUser ? Number(op >> 32n) : undefined;
+  return returns(fs.waiters.fail(inode, first, last, Number(op & 7n), errno, uid));
 }
 
 async function isRegular(fs: Fs, ino: number): Promise<boolean> {

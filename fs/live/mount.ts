@@ -19,14 +19,14 @@ import {
 } from "./descriptor.ts";
 import type { LiveFile, VersionedRange } from "./file.ts";
 import * as find from "./finding.ts";
-import type { Position } from "./volume.ts";
+import type { Position, WaitOp } from "./volume.ts";
 
 const WAIT_BITS = {
   read: ioc.IOC_WAIT_OP_READ,
   write: ioc.IOC_WAIT_OP_WRITE,
   change_size: ioc.IOC_WAIT_OP_CHANGE_SIZE,
 };
-export type WaitOp = keyof typeof WAIT_BITS;
+export type { WaitOp };
 export const WAIT_OPS = Object.keys(WAIT_BITS) as readonly WaitOp[];
 
 export interface Waiter {
@@ -47,6 +47,8 @@ export interface WaitFailure extends Partial<VersionedRange> {
   /** A positive errno. */
   readonly errno: number;
   readonly ops?: readonly WaitOp[];
+  /** Selects only this user's calls. Mounts that do not know this field select all users. */
+  readonly uid?: number | undefined;
 }
 
 export interface StatfsMore {
@@ -221,6 +223,7 @@ export class LiveMount extends Descriptor {
     arg.offset = BigInt(failure.offset ?? 0);
     arg.count = BigInt(failure.length ?? U64_MAX - arg.offset);
     arg.op = BigInt((failure.ops ?? WAIT_OPS).reduce((bits, op) => bits | WAIT_BITS[op], 0));
+    if (failure.uid !== undefined) arg.op |= ioc.IOC_WAIT_OF_USER | BigInt(failure.uid) << 32n;
     arg.err = BigInt(-failure.errno);
     return this.ioctl(ioc.IOC_DATA_WAIT_ERR, [arg.bytes], "data_wait_err ioctl");
   }

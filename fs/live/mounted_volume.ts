@@ -40,6 +40,7 @@ import {
   type ScratchFile,
   type Volume,
   type VolumeFile,
+  WaiterFilter,
   type XattrTotal,
 } from "./volume.ts";
 import { MountedFile, openScratchFile } from "./volume_file.ts";
@@ -297,6 +298,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     return (detailed ?? await list(false)).flat().map(({ ino, iblock, ops, uid, needsAll }) => ({
       ino,
       offset: iblock * SM_SIZE,
+      ops,
       needsAll: needsAll ?? ops.some((op) => op !== "read"),
       ...ops.some((op) => op !== "read") && { isWriter: true },
       uid: uid ?? null,
@@ -322,9 +324,15 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     return this.mayAwaitNews ? { waiters: arg.waiters, changes: arg.changes } : null;
   }
 
-  async failWaiters(ino: number, errno: number, offset?: number): Promise<void> {
+  async failWaiters(
+    ino: number,
+    errno: number,
+    offset?: number,
+    only?: WaiterFilter,
+  ): Promise<void> {
     const block = offset === undefined ? {} : { offset, length: SM_SIZE };
-    await this.mount.failWaiters({ ino, errno, ...block }).catch(nullFor(ESTALE));
+    const calls = only && { ops: [only.op], uid: only.uid };
+    await this.mount.failWaiters({ ino, errno, ...block, ...calls }).catch(nullFor(ESTALE));
   }
 
   lockByte(ino: number, byte: number): Promise<AsyncDisposable> {

@@ -216,11 +216,23 @@ export interface XattrTotal {
   readonly count: bigint;
 }
 
+/** A kind of call that can wait for offline data. */
+export type WaitOp = "read" | "write" | "change_size";
+
+/** Selects some of the programs that wait for one block. */
+export interface WaiterFilter {
+  readonly op: WaitOp;
+  /** Mounts of version 0.4 or older, and those of the kernel module, select all users. */
+  readonly uid?: number;
+}
+
 /** The programs that wait for one block of a file. */
 export interface DataWaiter {
   readonly ino: number;
   /** The block's first byte. */
   readonly offset: number;
+  /** The kinds of call that wait for the block. */
+  readonly ops: readonly WaitOp[];
   /** Some waiter can continue only when the whole file is online, as a writer does. */
   readonly needsAll: boolean;
   /** Some waiter is writing to the file, or changing its size. */
@@ -422,9 +434,9 @@ export interface Volume {
   endAwaitingNews(): Promise<void>;
   /**
    * Fails with `errno` all programs that wait for the file, or for its block at `offset`. It is not
-   * an error if none are waiting.
+   * an error if none are waiting. `only` narrows the choice further.
    */
-  failWaiters(ino: number, errno: number, offset?: number): Promise<void>;
+  failWaiters(ino: number, errno: number, offset?: number, only?: WaiterFilter): Promise<void>;
 
   /**
    * Takes a shared lock on one byte. The lock also ends when the process exits or its node is

@@ -327,6 +327,10 @@ export interface RosterEntry {
    * for blocked writers. Older agents omit it.
    */
   readonly stepsTowardRoom?: number;
+  /** The file of the last such step. Older agents omit it. */
+  readonly workingOn?: { readonly ino: number; readonly dataSeq: number } | undefined;
+  /** The names of the targets that fail for this agent. Older agents omit it. */
+  readonly failing?: readonly string[];
   /** The bytes of the packs that the agent is storing. Older agents omit it. */
   readonly storing?: number;
   /** The text of the agent's first alerts. Older agents omit this field and the next. */
@@ -341,7 +345,10 @@ export interface RosterEntry {
    * or 0.
    */
   readonly lacksBytes?: number;
-  /** True if the agent has recently lacked the space to stage a file, even if `lacksBytes` is 0. */
+  /**
+   * True if the agent has recently lacked space for staging that copying or repairing may free, even
+   * if `lacksBytes` is 0.
+   */
   readonly lacksRoom?: boolean;
   /** The names of the targets that the agent's configuration uses. Older agents omit it. */
   readonly storesOn?: readonly string[];

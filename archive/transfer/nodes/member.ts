@@ -12,7 +12,7 @@
 import { EVERYWHERE } from "../../../fs/live/volume.ts";
 import { isOutdated, newId, renewed } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
-import type { Agent } from "../../agent.ts";
+import { type Agent, renewedAgent } from "../../agent.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import type { RosterEntry } from "../../stored/state/home_values.ts";
 import { targetsInUse } from "../../stored/state/store_fence.ts";
@@ -254,7 +254,13 @@ export class Member implements AsyncDisposable {
   #isCurrent(own: RosterEntry): boolean {
     const term = this.term?.nr ?? 0;
     return own.term === term && own.isBusy === (term > 0 || this.hasJobs) &&
-      `${own.storesOn}` === `${targetsInUse(this.archive.policy)}` && this.#tellsTroubles(own);
+      `${own.storesOn}` === `${targetsInUse(this.archive.policy)}` &&
+      `${own.failing}` === `${this.#failing}` && this.#tellsTroubles(own);
+  }
+
+  get #failing(): string[] {
+    const { targets, destinations } = renewedAgent(this.first);
+    return [...targets.keys()].filter((name) => destinations.isFailing(name));
   }
 
   get #troubles(): Required<
@@ -298,6 +304,8 @@ export class Member implements AsyncDisposable {
       at: archive.clock.now(),
       copied: archive.progress.readBytes,
       stepsTowardRoom: archive.progress.stepsTowardRoom,
+      workingOn: archive.progress.workingOn,
+      failing: this.#failing,
       storing: archive.progress.storingBytes,
       storesOn: targetsInUse(archive.policy),
       knowsRequests: true,

@@ -10,10 +10,11 @@
 
 import { EIO } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
+import type { WaiterFilter } from "../../../fs/live/volume.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { nameOf, type SurveyedFile } from "../../stored/copies/survey.ts";
 import type { Waiters } from "../stage/waiter_service.ts";
-import type { Waiter } from "../stage/waits.ts";
+import type { ListedWaiter, Waiter } from "../stage/waits.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
@@ -53,19 +54,20 @@ export class Relay implements Waiters {
     return all.filter((t) => t instanceof ElsewhereTarget).map((t) => t.name);
   }
 
-  async waiters(): Promise<Waiter[]> {
-    const relayed = this.#requests.map(({ ino, offset }): Waiter => (
-      { ino, offset, needsAll: false, uid: null, isRelayed: true }
+  async waiters(): Promise<ListedWaiter[]> {
+    const relayed = this.#requests.map(({ ino, offset }): ListedWaiter => (
+      { ino, offset, ops: ["read"], needsAll: false, uid: null, isRelayed: true }
     ));
     // List relayed waiters last. If two waiters want the same block, the stager uses the later one,
     // and the rules have already been checked for a relayed waiter.
     return [...await this.archive.volume.waiters(), ...relayed];
   }
 
-  async failWaiters(ino: number, errno: number, offset?: number): Promise<void> {
-    await this.archive.volume.failWaiters(ino, errno, offset);
+  async failWaiters(ino: number, errno: number, offset?: number, only?: WaiterFilter) {
+    await this.archive.volume.failWaiters(ino, errno, offset, only);
     // Report only EIO to the other nodes. Other errors come from this node's own rules or devices.
-    if (errno !== EIO) return;
+    // Relayed waiters are listed as readers, so a local writer's failure is not theirs.
+    if (errno !== EIO || (only?.op ?? "read") !== "read") return;
     const isMeant = (one: RelayedRequest) =>
       one.ino === ino && one.offset === (offset ?? one.offset);
     for (const { name } of this.#requests.filter(isMeant)) {
@@ -106,7 +108,7 @@ export class Relay implements Waiters {
     const { volume, monitor } = this.archive, folder = this.#folder, asked = [...this.#asked];
     const standing = await folder.list();
     const waiting = Map.groupBy(await volume.waiters(), ({ ino }) => ino);
-    for (const [name, { waiter: { ino, offset, needsAll }, path }] of asked) {
+    for (const [name, { waiter: { ino, offset, needsAll, op }, path }] of asked) {
       const hasFailed = standing.has(name + FAILED);
       if (waiting.get(ino)?.some((one) => one.offset === offset) && !hasFailed) {
         if (!standing.has(name)) await folder.add(name, { mode: S_IFREG | 0o600 });
@@ -118,7 +120,7 @@ export class Relay implements Waiters {
           path,
           reason: "the keeper has no good copy, see its log",
         });
-        await volume.failWaiters(ino, EIO, needsAll ? undefined : offset);
+        await volume.failWaiters(ino, EIO, needsAll ? undefined : offset, { op });
         await folder.remove(name + FAILED);
       }
       await folder.remove(name);

@@ -36,6 +36,8 @@ const KEPT_UP_MS = 5000;
 export class Pressure {
   /** Whether some mount is holding its writers back for lack of space. */
   hasWriters = false;
+  /** Whether some agent lacks space for staging, and copying can free that space. */
+  lacksStagingRoom = false;
   /**
    * The total bytes that `releasePass` has freed for writers. Releases that only refill the staging
    * reserve do not count. Neither do releases of freshly staged files, because readers take that
@@ -98,7 +100,7 @@ export class Pressure {
   }
 
   get isHigh(): boolean {
-    return this.isShort || this.hasWriters || this.#isFilling;
+    return this.isShort || this.hasWriters || this.lacksStagingRoom || this.#isFilling;
   }
 
   /**
@@ -106,7 +108,7 @@ export class Pressure {
    * releases keep up, faster copying does not help them.
    */
   get isUrgent(): boolean {
-    return this.isShort || (this.hasWriters && this.keptUpAt === null);
+    return this.isShort || this.lacksStagingRoom || (this.hasWriters && this.keptUpAt === null);
   }
 
   /**

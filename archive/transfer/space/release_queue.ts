@@ -3,7 +3,9 @@
  * Copying and staging ask here for a file's place in the queue. The keeper (release_pass.ts) and
  * staging (room.ts) call `releaseOldest`, which releases files from the start of the queue.
  *
- * Invariant: the queue only chooses the order. obstacle.ts decides whether a file may be released.
+ * Invariants:
+ * - The queue only chooses the order. obstacle.ts decides whether a file may be released.
+ * - Files that wait for a failing target are looked at last, but are never left out.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
@@ -11,6 +13,7 @@ import { ENOSPC } from "../../../format/errno.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeChange, InodeInfo, Position } from "../../../fs/live/volume.ts";
 import { type Agent, renewedAgent } from "../../agent.ts";
+import { rethrowIfFatal } from "../../base/errors.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { noteRulesUsedFor, type SurveyedFile, surveyFiles } from "../../stored/copies/survey.ts";
 import { changeAll, describeReadable, millisecondsOf } from "../../stored/state/inodes.ts";
@@ -81,6 +84,9 @@ async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
   const began = agent.clock.now(), { entries, surveyed } = await runOf(agent, queued, bytes);
   const check = new ReleaseCheck(agent, [...surveyed.values()], "automatic");
   const copies = await check.copies(), changes: InodeChange[] = [], files = new Set<SurveyedFile>();
+  // If the file's records cannot be read, leave it to the release to report that.
+  const needsPacking = async (file: SurveyedFile) =>
+    await copies.needsPacking(file).catch(rethrowIfFatal) === true;
   let horizon = FOREVER, next = entries[0];
   for (const { seq, ino } of entries) {
     if (seq >= horizon) break;
@@ -105,7 +111,7 @@ async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
     } else if (readAt > seq && readAt <= began) {
       changes.push({ ino, set: [RELEASABLE.entry(readAt)], remove });
       horizon = Math.min(horizon, readAt);
-    } else if (!await copies.needsPacking(file)) files.add(file);
+    } else if (!await needsPacking(file)) files.add(file);
     else if (!TO_COPY.has(file.info)) changes.push({ ino, set: [TO_COPY.entry(0)] });
   }
   const kept = [...surveyed.values()].filter((file) => !isForReleasing(file));
@@ -115,6 +121,44 @@ async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
   );
   return { check, files: [...files], next };
 }
+
+/** Returns the start of the queue that waits for targets which are still failing, or null. */
+function blockedHead({ staging, destinations }: Agent) {
+  const isBlocked = staging.blockedHead?.targets.every((name) => destinations.isFailing(name));
+  return staging.blockedHead = isBlocked ? staging.blockedHead : null;
+}
+
+/**
+ * Notes that nothing more could be released before the time `until`, if that is because these files
+ * wait for a failing target. During a long outage, such files pile up at the start of the queue,
+ * and each release would otherwise read all of them first.
+ */
+function noteBlocked(agent: Agent, files: readonly SurveyedFile[], until: number): void {
+  const known = blockedHead(agent),
+    names = new Set(files.flatMap(({ rule }) => rule?.copies ?? []));
+  const failing = [...names].filter((name) => agent.destinations.isFailing(name));
+  if (failing.length === 0 || until <= (known?.until ?? 0)) return;
+  agent.staging.blockedHead = {
+    until,
+    targets: [...new Set([...known?.targets ?? [], ...failing])],
+  };
+}
+
+/** Returns the parts of the queue up to the time `until`, in the order in which to release them. */
+function partsOfQueue(agent: Agent, until: number): { from: Position; until: number }[] {
+  const blocked = blockedHead(agent), now = Math.min(until, Math.floor(agent.clock.now()));
+  if (blocked === null || blocked.until > now) return [{ from: START, until }];
+  // Other files can enter the blocked part, and those must go before the freshly staged ones.
+  return [
+    { from: { seq: blocked.until, ino: 0 }, until: now },
+    { from: START, until: blocked.until - 1 },
+    ...now < until ? [{ from: { seq: now + 1, ino: 0 }, until }] : [],
+  ];
+}
+
+/** Returns walks over the queue up to the time `until`, in the order of `releaseOldest`. */
+export const queuedForReleasing = (agent: Agent, until: number): AsyncIterable<Position[]>[] =>
+  partsOfQueue(agent, until).map((part) => RELEASABLE.walk(agent.volume, part.until, part.from));
 
 /**
  * Releases files that are queued up to the time `until`, until `bytes` are freed or no file is
@@ -128,17 +172,20 @@ export async function releaseOldest(
   isOver = () => false,
 ): Promise<number> {
   let freed = 0;
-  for (let from = START, wasVain = false; freed < bytes && !isOver();) {
-    const entries = await RELEASABLE.head(first.volume, until, from);
-    if (entries.length === 0) break;
-    // If the last batch freed nothing, take all of `entries` at once, since each batch has to query
-    // the targets.
-    const wanted = wasVain ? Infinity : bytes - freed;
-    const { check, files, next } = await tidy(renewedAgent(first), entries, wanted);
-    const gained = await releaseForSpace(check, files, bytes - freed);
-    freed += gained;
-    wasVain = gained === 0;
-    from = next;
+  for (const part of partsOfQueue(first, until)) {
+    for (let from = part.from, wasVain = false; freed < bytes && !isOver();) {
+      const entries = await RELEASABLE.head(first.volume, part.until, from);
+      if (entries.length === 0) break;
+      // If the last batch freed nothing, take all of `entries` at once, since each batch has to
+      // query the targets.
+      const wanted = wasVain ? Infinity : bytes - freed;
+      const { check, files, next } = await tidy(renewedAgent(first), entries, wanted);
+      const gained = await releaseForSpace(check, files, bytes - freed);
+      freed += gained;
+      wasVain = gained === 0;
+      if (wasVain && next.seq <= first.clock.now()) noteBlocked(check.agent, files, next.seq);
+      from = next;
+    }
   }
   return freed;
 }

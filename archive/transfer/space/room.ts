@@ -8,6 +8,7 @@
  *   set.
  * - Files that a stage request will hold online must not use the reserve. Otherwise readers could
  *   wait for days.
+ * - Writers are asked to leave room for a file only if the agents can free enough for that file.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
@@ -15,8 +16,11 @@ import { ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { restAfter, SHARE } from "../../base/pauses.ts";
 import type { Agent } from "../../agent.ts";
+import { describeReadable } from "../../stored/state/inodes.ts";
 import { FOREVER } from "../../stored/state/queues.ts";
-import { releasableBytes } from "./supply.ts";
+import { outlookFor, type StagingNeed } from "./outlook.ts";
+import { type Prospect, prospectOf } from "./prospect.ts";
+import { onlyFree, releasableBytes } from "./supply.ts";
 import { releaseOldest } from "./release_queue.ts";
 import { stagingReserve, writersRoom } from "./watermarks.ts";
 import type { SpaceClaim } from "../../base/space_claims.ts";
@@ -27,19 +31,32 @@ const SPARE_BYTES = 8 << 20;
 /** How long a reading of the free space is trusted. */
 const FRESH_MS = 1000;
 
+/** A file, or a part of it, does not fit on the data device now. */
 export class NoRoomError extends FsError {
   override readonly name = "NoRoomError";
-  /**
-   * True if the shortage is temporary: writers occupy the space, and it will become free as their
-   * files are copied.
-   */
-  isPassing = false;
-  /** True if a target was failing. More files may become releasable when that target is back. */
-  isOutage = false;
-  /** `isForEver` means that the device is too small, even when empty. */
-  constructor(readonly bytes: number, most: number, readonly isForEver = false) {
+  /** Only `most` of its `bytes` would fit. `need` also includes the room that staging must leave. */
+  constructor(
+    readonly bytes: number,
+    most: number,
+    readonly need: StagingNeed,
+    readonly prospect: Prospect,
+  ) {
     const [needed, free] = [Math.ceil(bytes / 2 ** 20), Math.floor(Math.max(0, most) / 2 ** 20)];
-    super(ENOSPC, `it needs ${needed} MiB of the data device, and only ${free} MiB can be had`);
+    const cause = prospect.kind === "outage" ? ` while target ${prospect.targets[0]} fails` : "";
+    super(
+      ENOSPC,
+      `it needs ${needed} MiB of the data device, and only ${free} MiB can be had${cause}`,
+    );
+  }
+
+  /** Whether the device is too small, even when empty. */
+  get isForEver(): boolean {
+    return this.prospect.kind === "too large";
+  }
+
+  /** Whether the agents will free enough by themselves, provided that the targets work. */
+  get isTemporary(): boolean {
+    return this.prospect.kind === "coming" || this.prospect.kind === "outage";
   }
 }
 
@@ -102,22 +119,25 @@ async function freeSpace({ volume, staging }: Agent) {
   return { total, free: free - staging.pendingBytes };
 }
 
+/** Returns the refusal of `bytes` that exceed the whole device, or null. It examines no file. */
+export async function refusalBySize(agent: Agent, ino: number | null, bytes: number) {
+  const need = { ino, bytes, stopsWriters: false };
+  const prospect = prospectOf(agent, need, onlyFree(await agent.volume.dataSpace(), null));
+  return prospect.kind === "too large"
+    ? new NoRoomError(bytes, prospect.most, need, prospect)
+    : null;
+}
+
 /**
- * Releases files until the budget covers `bytes`. Returns a NoRoomError if the free and releasable
- * space is too small at present. Throws ENOSPC if that space seemed enough, but releasing has freed
- * too little.
+ * Releases files until the budget covers `bytes`, and returns null. If too little is free or can be
+ * released at present, returns the most bytes that would have fitted.
  */
-async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<NoRoomError | null> {
+async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<number | null> {
   const { staging, clock } = agent, { refusal } = staging, from = clock.now();
   const fitted = isHeld ? refusal.mostHeld : refusal.most;
-  if (bytes > fitted && from >= refusal.from && from < refusal.until) {
-    return Object.assign(new NoRoomError(bytes, fitted), { isOutage: refusal.isOutage });
-  }
+  if (bytes > fitted && from >= refusal.from && from < refusal.until) return fitted;
   let { total, free } = await freeSpace(agent);
-  const wanted = writersRoom(agent.policy.release.above, total);
-  if (bytes > total) return new NoRoomError(bytes, total, true);
-  const isFailing = () => agent.targets.keys().some((name) => agent.destinations.isFailing(name));
-  const lack = bytes + wanted - free, wasFailing = isFailing();
+  const wanted = writersRoom(agent.policy.release.above, total), lack = bytes + wanted - free;
   const available = lack <= 0 ? free : free + await releasableBytes(agent, lack + spareOf(total));
   // If the file is too large ever to leave writers their full share, base their share on the space
   // that remains after staging. Such a file must still be readable.
@@ -131,9 +151,8 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<N
     // Cache the refusal for a while, because finding that a file does not fit reads the whole
     // queue.
     const until = clock.now() + restAfter(clock.now() - from, SHARE.estimate);
-    const isOutage = wasFailing || isFailing();
-    if (staging.all.size === 0) staging.refusal = { most, mostHeld, isOutage, from, until };
-    return Object.assign(new NoRoomError(bytes, fitting), { isOutage });
+    if (staging.all.size === 0) staging.refusal = { most, mostHeld, from, until };
+    return fitting;
   }
   if (bytes + kept > free) {
     await releaseOldest(agent, bytes + kept + spareOf(total) - free, FOREVER);
@@ -144,9 +163,51 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<N
   staging.kept = Math.min(kept, Math.max(free - bytes, free / 2));
   staging.budget = free - staging.kept;
   staging.lookedAt = clock.now();
-  if (bytes <= staging.budget) return null;
-  noteLack(agent, bytes);
-  throw new FsError(ENOSPC, "the data device is full, and too little could be released");
+  return bytes <= staging.budget ? null : staging.budget;
+}
+
+/**
+ * Returns the least free or releasable space with which `makeRoom` finds room for `bytes`. It leaves
+ * out what the keeper has added to the reserve for a while.
+ */
+async function spaceNeeded(agent: Agent, bytes: number, isHeld: boolean, reserve: number) {
+  const { total } = await agent.volume.dataSpace(), { above } = agent.policy.release;
+  const wanted = writersRoom(above, total),
+    lasting = Math.min(reserve, stagingReserve(above, total));
+  const forWriters = bytes > total - wanted ? 0 : Math.min(wanted, Math.max(0, bytes - lasting));
+  return Math.min(total, bytes + Math.max(forWriters, isHeld ? readersRoom(agent, total) : 0));
+}
+
+/** Returns the refusal of `bytes`, of which only `most` fit, and asks the keeper to help if it can. */
+async function refuse(
+  agent: Agent,
+  ino: number | null,
+  bytes: number,
+  most: number,
+  isHeld: boolean,
+) {
+  const state = await readSpaceState(agent), reserve = state.forecast?.reserve ?? 0;
+  const need = {
+    ino,
+    bytes: await spaceNeeded(agent, bytes, isHeld, reserve),
+    stopsWriters: false,
+  };
+  const prospect = await outlookFor(agent, need);
+  // Record the shortage even though the caller may fall back to a smaller part of the file.
+  // Otherwise writers would never leave enough space for a larger part.
+  if (prospect.kind === "coming") {
+    agent.staging.refusedAt = agent.clock.now();
+    // Stop the writers only if they are so fast that they take whatever is freed.
+    if (freshReports(agent, state).length > 0) noteLack(agent, bytes);
+  }
+  return new NoRoomError(bytes, most, need, prospect);
+}
+
+/** Returns the most space that becomes free or releasable when these claims end. */
+async function spaceOfClaims({ volume }: Agent, claims: readonly SpaceClaim[]): Promise<number> {
+  const files = await describeReadable(volume, claims.flatMap(({ ino }) => ino ?? []));
+  return files.reduce((sum, { onlineBlocks }) => sum + onlineBlocks * SM_SIZE, 0) +
+    claims.reduce((sum, { bytes }) => sum + bytes, 0);
 }
 
 /**
@@ -161,9 +222,9 @@ async function bytesWithoutBlocks({ volume }: Agent, ino: number): Promise<numbe
 }
 
 /**
- * Reserves `bytes` on the data device for staging. If the bytes do not fit while this process is
- * staging other files, it waits for those files, and then calls `bytesNow` for the current need.
- * Throws `NoRoomError` if the bytes cannot fit. `ino` is null for a run of files.
+ * Reserves `bytes` on the data device for staging. If the bytes lack only the space of other files
+ * that this process is staging, it waits for those files, and then calls `bytesNow` for the current
+ * need. Throws `NoRoomError` if the bytes do not fit. `ino` is null for a run of files.
  */
 export async function roomFor(
   agent: Agent,
@@ -176,13 +237,17 @@ export async function roomFor(
   const takesReadersRoom = () =>
     bytes > Math.max(0, staging.budget + staging.kept - staging.readersRoom);
   const fitting = () => isHeld && takesReadersRoom() ? null : spareRoomFor(agent, ino, bytes);
-  const inTurn = async (): Promise<Room | Promise<void>[]> => {
+  const makeRoomFor = () => {
+    staging.making = ino;
+    return makeRoom(agent, bytes, isHeld).finally(() => staging.making = null);
+  };
+  const inTurn = async (): Promise<Room | { most: number; others: SpaceClaim[] }> => {
     const ready = fitting();
     if (ready !== null) return ready;
-    const others = [...staging.all].map(({ ended }) => ended);
-    staging.making = ino;
-    const refusal = await makeRoom(agent, bytes, isHeld).finally(() => staging.making = null);
-    if (refusal === null) return claim(agent, ino, bytes);
+    const others = [...staging.all].map((claim) => ({ ...claim }));
+    const tooLarge = await refusalBySize(agent, ino, bytes);
+    const most = tooLarge ? 0 : await makeRoomFor();
+    if (most === null) return claim(agent, ino, bytes);
     // Retry without the blocks that `fallocate` has already reserved for the file. This is only a
     // fallback, since a large piece without a table needs the full space for its scratch file.
     const unreserved = ino === null ? bytes : await bytesWithoutBlocks(agent, ino);
@@ -190,21 +255,19 @@ export async function roomFor(
       bytes = unreserved;
       return await inTurn();
     }
-    if (refusal.isForEver) throw refusal;
-    if (others.length > 0) return others;
-    staging.refusedAt = agent.clock.now();
-    const state = await readSpaceState(agent);
-    refusal.isPassing = freshReports(agent, state).length > 0 && state.forecast?.isComing === true;
-    // Record the shortage even though the caller may fall back to a smaller part of the file.
-    // Otherwise writers would never leave enough space for a larger part.
-    if (refusal.isPassing) noteLack(agent, bytes);
-    throw refusal;
+    if (tooLarge) throw tooLarge;
+    return { most, others };
   };
   for (;; bytes = await bytesNow()) {
     await lookAgain(agent);
     const found = fitting() ?? await staging.turns.run(inTurn);
-    if (!Array.isArray(found)) return found;
-    await Promise.race(found);
+    if (!("others" in found)) return found;
+    // The turn is over, so counting the supply holds up no other file.
+    const { most, others } = found;
+    if (others.length === 0 || bytes > most + await spaceOfClaims(agent, others)) {
+      throw await refuse(agent, ino, bytes, most, isHeld);
+    }
+    await Promise.race(others.map(({ ended }) => ended));
   }
 }
 

@@ -60,11 +60,6 @@ export interface Payer {
 export interface StageTerms {
   readonly payer?: Payer | undefined;
   /**
-   * True if a pin covers the file. Such a file is retried if space is short because of a failing
-   * target, since nobody would request the file again.
-   */
-  readonly isPinned?: boolean;
-  /**
    * The name of the attribute that keeps the file online for a stage request. It must be set by the
    * time that the file is online.
    */

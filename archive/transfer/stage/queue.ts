@@ -13,7 +13,7 @@ import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
 import { type Agent, renewedAgent } from "../../agent.ts";
 import { type Outcome, survey } from "../../stored/copies/survey.ts";
 import { describePresent } from "../../stored/state/inodes.ts";
-import { HELD, TO_STAGE } from "../../stored/state/queues.ts";
+import { TO_STAGE } from "../../stored/state/queues.ts";
 import { answerToGateway, isAskedByGateway, STAGE_FAILED } from "../../stored/state/sam_flags.ts";
 import type { StageListEntry, StageListOptions, StageTerms } from "./plan.ts";
 import type { Stager } from "./stager.ts";
@@ -99,10 +99,7 @@ export class StageQueue implements AsyncDisposable {
 
   #termsOf(info: InodeInfo): StageTerms {
     const { ino, uid } = info, notePaid = () => this.#change({ ino, remove: [UNPAID] });
-    return {
-      payer: info.xattrs.has(UNPAID) ? { uid, notePaid } : undefined,
-      isPinned: HELD.has(info),
-    };
+    return { payer: info.xattrs.has(UNPAID) ? { uid, notePaid } : undefined };
   }
 
   async #record(agent: Agent, info: InodeInfo, outcome: Outcome): Promise<void> {

@@ -78,7 +78,7 @@ export async function outcomeOfStaging(
   const isRefused = failure instanceof RefusedObjectError;
   const passes = isRefused || failure instanceof TargetError ||
     failure instanceof SourceAwayError ||
-    (failure instanceof NoRoomError ? failure.isPassing : failure.errno === ENOSPC);
+    (failure instanceof NoRoomError ? failure.isTemporary : failure.errno === ENOSPC);
   const isFinal = (failure instanceof DamageError && !isRefused) || (!isPatient && !passes);
   const result = outcome(file, isFinal ? "failed" : "later", failure.message);
   if (isTargetFailure(failure, "thawing")) return { ...result, isThawing: true };

@@ -18,6 +18,7 @@ import { outcomeOfStaging, StageScheduler } from "./scheduler.ts";
 import { bytesLacking, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type SurveyedFile } from "../../stored/copies/survey.ts";
 import { thawFile } from "../read/thaw.ts";
+import type { FindUnqueued } from "../space/outlook.ts";
 import { NoRoomError, roomFor } from "../space/room.ts";
 import { type Waiters, WaiterService } from "./waiter_service.ts";
 import type { Waits } from "./waits.ts";
@@ -51,10 +52,11 @@ export class Stager {
 
   /**
    * Serves waiting programs until the agent stops or the mount is lost. It then waits for its work
-   * in progress, and throws.
+   * in progress, and throws. Without `findUnqueued`, it can never rule out that space will come, so
+   * a writer that lacks space waits for the whole `write_wait`.
    */
-  serveWaiters(): Promise<never> {
-    return this.#waiterService.run();
+  serveWaiters(findUnqueued: FindUnqueued = () => Promise.resolve(null)): Promise<never> {
+    return this.#waiterService.run(findUnqueued);
   }
 
   /**
@@ -135,7 +137,7 @@ export class Stager {
     copies: Copies,
     options: StageListOptions,
   ): Promise<Outcome> {
-    const { file, isPinned = false } = one, { signal, isHeld = false } = options;
+    const { file } = one, { signal, isHeld = false } = options;
     const onData = (bytes: number) => {
       signal?.throwIfAborted();
       one.fetched += bytes;
@@ -151,8 +153,7 @@ export class Stager {
         stageFile(agent, file, copies, { scheduleRead, onData, isHeld })
           .catch((e) => thawFile(copies, file.info, e)),
     );
-    const waitsForRoom = failure instanceof NoRoomError && !failure.isForEver &&
-      (isHeld || (isPinned && failure.isOutage));
+    const waitsForRoom = failure instanceof NoRoomError && !failure.isForEver && isHeld;
     return await outcomeOfStaging(agent, file, failure, waitsForRoom);
   }
 }

@@ -1,13 +1,17 @@
 /**
  * Serves the programs that wait for offline data.
  *
- * Invariant: a waiter gets an error only if no copy can ever serve it, if its file was removed, if
- * a rule refuses it, or if no space can be freed while it or another program has the file open for
- * writing. While a target is unreachable or a pack is thawing, the waiter keeps waiting.
+ * Invariants:
+ * - A waiter gets an error only if no copy can ever serve it, if its file was removed, if a rule
+ *   refuses it, if it needs more than the whole data device, or if no space comes (room_wait.ts)
+ *   while it or another program has the file open for writing. While the target that has its data
+ *   is unreachable or a pack is thawing, the waiter keeps waiting.
+ * - An error goes only to the kind of call that it was found for, and a user's limit fails only
+ *   that user's calls.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
-import { EAGAIN, EIO, ENODATA, ENOENT, ENOSPC } from "../../../format/errno.ts";
+import { EAGAIN, EDQUOT, EIO, ENODATA, ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
@@ -21,19 +25,29 @@ import { stampForStaging } from "../../stored/state/stamp.ts";
 import type { Allowances, Settle } from "../read/allowances.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { atHandOnly, NotAtHandError, type ScheduleRead } from "../read/fetch.ts";
+import type { FindUnqueued } from "../space/outlook.ts";
+import { alertUnstageable, expireOversized } from "../space/oversized.ts";
 import { isOpenForWriting } from "../space/release.ts";
 import { FetchAhead } from "./fetch_ahead.ts";
 import { WaiterWatch } from "./waiter_watch.ts";
 import { Prepaid } from "../read/prepaid.ts";
 import { StageProgress } from "./progress.ts";
 import { lacksStagingRule, overLimit, RefusalError, RefusalLog } from "../read/refusals.ts";
-import { NoRoomError } from "../space/room.ts";
+import { NoRoomError, refusalBySize } from "../space/room.ts";
+import { RoomWait } from "./room_wait.ts";
 import { outcomeOfStaging, type StageScheduler } from "./scheduler.ts";
 import { bytesLacking, stageFile, type StageOptions } from "./stage_file.ts";
 import { partsAt, stagePart } from "./stage_part.ts";
 import { nameOf, survey, type SurveyedFile } from "../../stored/copies/survey.ts";
 import { thawFile } from "../read/thaw.ts";
-import { type ActiveRecall, type Wait, type Waiter, Waits, WHOLE_FILE } from "./waits.ts";
+import {
+  type ActiveRecall,
+  type ListedWaiter,
+  type Wait,
+  type Waiter,
+  Waits,
+  WHOLE_FILE,
+} from "./waits.ts";
 
 /**
  * The paths of waiters' files are looked up together only up to this depth, so that a deeper file
@@ -44,7 +58,7 @@ const RECORDS_MS = 1000;
 
 /** Lists the programs that wait for offline data on this mount, and possibly on other nodes. */
 export interface Waiters extends Pick<Volume, "failWaiters"> {
-  waiters(): Promise<Waiter[]>;
+  waiters(): Promise<ListedWaiter[]>;
   /**
    * Called when this agent cannot serve the waiter now. Returns whether another agent was asked.
    */
@@ -75,6 +89,9 @@ interface ServedWaiter {
   readonly file: SurveyedFile;
   readonly copies: Copies;
   readonly user: number;
+  /** When this try began. */
+  readonly began: number;
+  readonly findUnqueued: FindUnqueued;
 }
 
 export class WaiterService {
@@ -109,11 +126,11 @@ export class WaiterService {
    * Runs until the agent stops or the mount is lost. It then waits for its work in progress, and
    * throws.
    */
-  async run(): Promise<never> {
+  async run(findUnqueued: FindUnqueued): Promise<never> {
     try {
       using waiterWatch = new WaiterWatch(this.first);
       while (this.#thrown.length === 0) {
-        await this.#poll();
+        await this.#poll(findUnqueued);
         await waiterWatch.pause(
           !this.#waits.isIdle || this.#working.size + this.#thrown.length > 0,
         );
@@ -132,7 +149,7 @@ export class WaiterService {
     this.#working.add(ended);
   }
 
-  async #poll(): Promise<void> {
+  async #poll(findUnqueued: FindUnqueued): Promise<void> {
     const { clock, monitor, progress } = this.agent, waits = this.#waits;
     // If listing the waiters fails, raise an alert instead of throwing. After a throw, `run` would
     // serve no waiter until all recalls from tape have ended.
@@ -143,7 +160,7 @@ export class WaiterService {
     monitor.clear("listing waiters");
     for (const wait of waits.update(waiters, now)) {
       const neighbour = waits.recallFor(wait.waiter)?.neighbour;
-      if (waits.isDue(wait, now)) this.#spawn(this.#serve(wait, now));
+      if (waits.isDue(wait, now)) this.#spawn(this.#serve(wait, now, findUnqueued));
       else if (neighbour && wait.since === now) this.#ahead.after(wait.waiter, neighbour);
     }
     for (const [recall, waiter] of waits.deserted(now)) {
@@ -152,6 +169,7 @@ export class WaiterService {
     monitor.since.oldestWaiter = progress.oldestWaiterAt = waits.since;
     progress.newestWaiterAt = waits.newestSince;
     if (waits.isIdle) monitor.clear("staging");
+    expireOversized(this.agent);
   }
 
   /**
@@ -172,7 +190,7 @@ export class WaiterService {
     return open === null || (await open.offlineRanges({ offset, length: SM_SIZE })).length > 0;
   }
 
-  async #serve(wait: Wait, now: number): Promise<void> {
+  async #serve(wait: Wait, now: number, findUnqueued: FindUnqueued): Promise<void> {
     const { clock, monitor } = this.agent, { waiter } = wait, { ino, offset } = waiter;
     const recall = this.#waits.begin(ino, { last: { waiter, at: now } });
     this.#ahead.leaveOut(ino);
@@ -186,7 +204,8 @@ export class WaiterService {
         await this.waiters.failWaiters(ino, EIO);
       } else if (file.info.offlineBlocks > 0) {
         const user = waiter.uid ?? file.info.uid;
-        if (!await this.#answer({ agent, wait, waiter, recall, file, copies, user })) return;
+        const one = { agent, wait, waiter, recall, file, copies, user, began: now, findUnqueued };
+        if (!await this.#answer(one)) return;
       }
       isDone = true;
     } catch (e) {
@@ -217,20 +236,24 @@ export class WaiterService {
   /** Returns whether the waiter has its data or an error. */
   async #answer(one: ServedWaiter): Promise<boolean> {
     const { agent, waiter, file } = one, failure = await this.#stage(one);
-    // Fail only the programs that wait for this block. Other blocks may have a good copy, and other
-    // users may still be within `stage_per_day`.
-    const fail = (errno: number) => this.waiters.failWaiters(waiter.ino, errno, waiter.offset);
+    // Fail only the calls of this kind that wait for this block. Other blocks may have a good copy,
+    // other calls may need less of the file, and other users may still be within `stage_per_day`.
+    const fail = (errno: number) =>
+      this.waiters.failWaiters(waiter.ino, errno, waiter.offset, {
+        op: waiter.op,
+        ...errno === EDQUOT && waiter.uid !== null && { uid: waiter.uid },
+      });
     if (failure instanceof RefusalError) {
       this.#refusals.log(failure, () => `${nameOf(file)} is not staged`);
       await fail(failure.errno);
       return true;
     }
-    if (await this.#waitsInVain(one, failure)) {
-      agent.monitor.logFailure("stage", {
-        ino: waiter.ino,
-        path: nameOf(file),
-        reason: failure!.message,
-      });
+    // Any other obstacle, such as a thaw or a failing target, restarts the time limit for space.
+    if (failure?.errno !== ENOSPC) one.wait.room = undefined;
+    if (failure instanceof NoRoomError && await this.#waitsInVain(one, failure)) {
+      const { prospect, bytes, message: reason } = failure;
+      if (prospect.kind === "too large") alertUnstageable(agent, file, bytes, prospect.most);
+      else agent.monitor.logFailure("stage", { ino: waiter.ino, path: nameOf(file), reason });
       await fail(ENOSPC);
       return true;
     }
@@ -253,21 +276,24 @@ export class WaiterService {
   }
 
   /**
-   * Whether the waiter should get ENOSPC. If no space is expected to become free, a writer waits no
-   * longer than `write_wait`. The same limit applies to the reader of a file that is open for
-   * writing, since its own open files may occupy the space.
+   * Whether the waiter should get ENOSPC. A reader of a file that is open for writing has the same
+   * deadline as a writer, since its own open files may occupy the space. Other readers wait for as
+   * long as the device could hold their data. A relayed waiter is judged by its own node's agent.
    */
-  async #waitsInVain(
-    { agent, wait, file }: ServedWaiter,
-    failure: FsError | null,
-  ): Promise<boolean> {
-    const { clock, policy, targets, destinations } = agent, now = clock.now();
-    const lacksOnlyRoom = failure instanceof NoRoomError && !failure.isPassing &&
-      !targets.keys().some((name) => destinations.isFailing(name));
-    // Any other obstacle, such as a thaw or a failing target, restarts the time limit.
-    wait.lacksRoomSince = lacksOnlyRoom ? wait.lacksRoomSince ?? now : undefined;
-    return lacksOnlyRoom && now - wait.lacksRoomSince! >= policy.writeWaitMs &&
-      (wait.waiter.isWriter || await isOpenForWriting(agent, file));
+  async #waitsInVain(one: ServedWaiter, failure: NoRoomError): Promise<boolean> {
+    const { agent, wait, waiter, file } = one, isWriter = waiter.op !== "read";
+    if (waiter.isRelayed) return false;
+    if (failure.isForEver) return true;
+    // End the recall first, so that the file's other waiters do not wait for this decision.
+    wait.isBeingJudged = true;
+    this.#waits.forget(one.recall);
+    try {
+      wait.room ??= new RoomWait(one.began, one.findUnqueued);
+      return await wait.room.isInVain(agent, failure, isWriter) &&
+        (isWriter || await isOpenForWriting(agent, file));
+    } finally {
+      wait.isBeingJudged = false;
+    }
   }
 
   /**
@@ -281,6 +307,12 @@ export class WaiterService {
     if (rule?.stage === "explicit" && !waiter.isRelayed) {
       return new RefusalError(one.user, ENODATA, 'its rule has stage = "explicit"');
     }
+    // Refuse a file that can never be online whole before it has to queue for a slot. The check
+    // includes the file's online parts, which `stageFile` does not count.
+    const wholeBytes = bytesLacking(info) + info.onlineBlocks * SM_SIZE;
+    const isLarge = waiter.needsAll && info.size > agent.policy.chunkBytes;
+    const tooLarge = isLarge && await refusalBySize(agent, info.ino, wholeBytes);
+    if (tooLarge) return tooLarge;
     this.#ahead.after(waiter, file);
     // Stage only a part, unless the rule asks for the whole file or another node has relayed the
     // waiter. A relayed waiter gets the whole file: it may be a writer, and its own agent has

@@ -3,16 +3,20 @@
  * for a recall, and which recalls nobody waits for any more. A *recall* is the staging of one file
  * or part. This file does no I/O.
  *
- * Invariant: no recall is begun for a waiter whose block another recall is going to stage. A waiter
- * that a recall could not serve is tried again after a pause that grows with its wait.
+ * Invariants:
+ * - No recall is begun for a waiter whose block another recall is going to stage. A waiter that a
+ *   recall could not serve is tried again after a pause that grows with its wait.
+ * - A read, a write and a change of size are separate waits, even if they wait for the same block.
+ *   They need different parts of the file, so one of them can fail while the others succeed.
  */
 
 import type { FsError } from "../../../fs/io/errors.ts";
-import type { DataWaiter, Range } from "../../../fs/live/volume.ts";
+import type { DataWaiter, Range, WaitOp } from "../../../fs/live/volume.ts";
 import { TargetError } from "../../base/errors.ts";
 import { POLL, pollAfter } from "../../base/pauses.ts";
 import { endOf } from "../../stored/pack/sparse_map.ts";
 import type { StageProgress } from "./progress.ts";
+import type { RoomWait } from "./room_wait.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 
 export const MAX_PAUSE_MS = POLL.blockedReader.mostMs;
@@ -26,9 +30,14 @@ const MAX_REASON_CHARS = 160;
 
 export const WHOLE_FILE: Range = { offset: 0, length: Infinity };
 
-export interface Waiter extends DataWaiter {
+export interface ListedWaiter extends DataWaiter {
   /** True if the program waits on another node, whose agent has already applied the rules to it. */
   readonly isRelayed?: true;
+}
+
+/** The programs that wait for one block in one kind of call. */
+export interface Waiter extends Omit<ListedWaiter, "ops" | "isWriter"> {
+  readonly op: WaitOp;
 }
 
 export interface Wait {
@@ -39,8 +48,10 @@ export interface Wait {
   servedAt?: number;
   /** Why the last recall could not serve the waiter. */
   obstacle?: FsError | null;
-  /** The time since which every try has failed only for lack of space. */
-  lacksRoomSince?: number | undefined;
+  /** Set while the tries fail only for lack of space. */
+  room?: RoomWait | undefined;
+  /** True between a try that lacked space and the decision whether the wait goes on. */
+  isBeingJudged?: boolean;
 }
 
 /** A wait, as `top` shows it. */
@@ -114,20 +125,28 @@ function stateOf(
   };
 }
 
-const covers = ({ range }: ActiveRecall, { offset, needsAll }: Waiter): boolean =>
-  needsAll || (offset >= range.offset && offset < endOf(range));
+const covers = ({ range }: ActiveRecall, { offset }: Waiter): boolean =>
+  offset >= range.offset && offset < endOf(range);
+
+/**
+ * Splits a mount's entry for one block by the kinds of call. The mount says only whether any of the
+ * calls needs the whole file. Among several kinds, that is taken to be the write. The other calls
+ * are then served part by part, which also brings the whole file if they need it.
+ */
+const callsOf = ({ ops, isWriter: _, needsAll, ...shared }: ListedWaiter): Waiter[] =>
+  ops.map((op) => ({ ...shared, op, needsAll: needsAll && (op === "write" || ops.length === 1) }));
 
 /** Identifies a wait. A writer's key omits the offset, which advances during the writer's wait. */
-const keyOf = ({ ino, offset, needsAll, isWriter }: Waiter): string =>
-  needsAll ? `${ino}` : `${ino} ${isWriter ? "writer" : offset}`;
+const keyOf = ({ ino, offset, needsAll, op }: Waiter): string =>
+  `${ino} ${op} ${needsAll ? "all" : op === "read" ? offset : "part"}`;
 
 /**
  * Whether a writer waits again for an earlier part of the file, which was staged and then released.
  * Such a writer gets the whole file or nothing. A truncation needs all of the remaining data online
  * at once, so staging further parts would never end.
  */
-const hasLostParts = (wait: Wait, { isWriter, offset }: Waiter): boolean =>
-  isWriter === true && (wait.waiter.needsAll || offset < wait.waiter.offset);
+const hasLostParts = (wait: Wait, { op, offset }: Waiter): boolean =>
+  op !== "read" && (wait.waiter.needsAll || offset < wait.waiter.offset);
 
 export class Waits {
   #waits = new Map<string, Wait>();
@@ -158,8 +177,8 @@ export class Waits {
   }
 
   /** Updates the waits from the current list of waiters. Returns the waits, the oldest first. */
-  update(waiters: readonly Waiter[], now: number): Wait[] {
-    const listed = new Map(waiters.map((waiter) => [keyOf(waiter), waiter]));
+  update(waiters: readonly ListedWaiter[], now: number): Wait[] {
+    const listed = new Map(waiters.flatMap(callsOf).map((waiter) => [keyOf(waiter), waiter]));
     this.#waits = new Map(this.#waits.entries().filter(([key]) => listed.has(key)));
     for (const [key, seen] of listed) {
       const wait = this.#waits.get(key) ?? { waiter: seen, since: now, nextTry: now };
@@ -175,7 +194,8 @@ export class Waits {
     return this.#recalls.get(waiter.ino)?.values().find((recall) => covers(recall, waiter));
   }
 
-  isDue({ waiter, nextTry }: Wait, now: number): boolean {
+  isDue({ waiter, nextTry, isBeingJudged }: Wait, now: number): boolean {
+    if (isBeingJudged) return false;
     // The second condition detects a clock that was set back.
     return (nextTry <= now || nextTry > now + MAX_PAUSE_MS) && !this.recallFor(waiter);
   }
@@ -219,6 +239,9 @@ export class Waits {
     // spin.
     const afterServing = wait.servedAt === offset ? POLL.blockedReader.leastMs : 0;
     wait.nextTry = now + (isDone ? afterServing : pause);
-    if (isDone) wait.servedAt = offset;
+    if (isDone) [wait.servedAt, wait.room] = [offset, undefined];
+    // Do not sleep past the wait's deadline.
+    const dueAt = wait.room?.dueAt ?? Infinity;
+    if (dueAt > now) wait.nextTry = Math.min(wait.nextTry, dueAt);
   }
 }

@@ -90,7 +90,8 @@ Deno.test("a waiter that stays listed after its error is not served without a pa
   const rig = await Rig.make(), env = rig.env();
   let failed = 0;
   const stager = new Stager(agentOf(await openArchive(env)), {
-    waiters: () => Promise.resolve([{ ino: 999, offset: 0, needsAll: false, uid: 0 }]),
+    waiters: () =>
+      Promise.resolve([{ ino: 999, offset: 0, ops: ["read"], needsAll: false, uid: 0 }]),
     failWaiters: () => Promise.resolve(void failed++),
   });
   const ended = stager.serveWaiters().catch((e) => e);

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { EINTR } from "../../../format/errno.ts";
 import { BLOCK, OFFLINE, type Reader } from "../model/disk.ts";
 import type { Site } from "../model/site.ts";
 
@@ -52,4 +53,34 @@ export async function readAll(
     if (errno !== 0) return errno;
   }
   return 0;
+}
+
+/**
+ * The wait of a write, which needs the whole file online, or of a truncation, which needs the bytes
+ * before `truncatesTo`. The file is not changed. Returns 0, the errno that ended the wait, or EINTR if
+ * `isOver` ended it.
+ */
+export async function waitToChange(
+  site: Site,
+  { ino, data }: KnownFile,
+  { truncatesTo = Infinity, reading = site.disk.reading, isOver = (): boolean => false } = {},
+): Promise<number> {
+  const op = truncatesTo < Infinity ? "change_size" : "write";
+  const end = Math.min(truncatesTo, data.length);
+  const isOffline = (at: number) => site.disk.get(ino).blocks.get(at / BLOCK) === OFFLINE;
+  const caller = { ino, offset: 0, uid: 1000, op, errno: 0 } satisfies Reader;
+  const open = new Set(op === "write" ? [ino] : []);
+  site.disk.writers.add(open);
+  for (; caller.errno === 0 && !isOver(); await site.sleep(LOOK_MS)) {
+    if (!isOffline(caller.offset)) {
+      for (caller.offset = 0; caller.offset < end && !isOffline(caller.offset);) {
+        caller.offset += BLOCK;
+      }
+    }
+    if (caller.offset >= end) break;
+    reading.add(caller);
+  }
+  reading.delete(caller);
+  site.disk.writers.delete(open);
+  return caller.errno || (caller.offset < end ? EINTR : 0);
 }

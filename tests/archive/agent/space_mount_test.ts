@@ -111,3 +111,22 @@ adminTest(
   stop_agent; down`,
   SMALL,
 );
+
+adminTest(
+  "files larger than the device: ENOSPC at once, only for the writer, and status names the cure",
+  BEGINNING + String.raw`
+  archive init; mkdir source; head -c 110M /dev/urandom >source/old; head -c 4096 source/old >first
+  archive import source $MNT/in; start_keeper
+  # Let the reader and the writer wait for the same block together.
+  kill -STOP $agent
+  head -c 4096 $MNT/in/old >read & reader=$!
+  (echo row >>$MNT/in/old) 2>refused & writer=$!
+  eventually 'scoutfs data-waiting -I 0 -B 0 -p $MNT | grep -q "iblock 0 ops read,write"'; kill -CONT $agent
+  wait $reader; cmp read first; ! wait $writer; has "$(<refused)" 'No space left'
+  eventually 'archive status | grep -q "in/old is too large .* 110 MiB .*resize-devices"'
+  fails 1 'No space left' cp source/old $MNT/new
+  eventually 'archive status | grep -q "new is too large .*resize-devices.*smaller files"'
+  is "$(grep -c 'is too large' agent.log)" 2
+  stop_agent; down`,
+  SMALL,
+);

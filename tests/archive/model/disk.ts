@@ -41,6 +41,8 @@ export interface Reader {
   readonly ino: number;
   readonly offset: number;
   readonly uid: number;
+  /** A read, unless this says otherwise. A write needs the whole file. */
+  readonly op?: "write" | "change_size";
   errno?: number;
 }
 

@@ -17,6 +17,7 @@ import { MAX_MADE_XATTRS } from "../../../format/ioctl_batch.ts";
 import { S_IFMT } from "../../../format/linux.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import type {
+  DataWaiter,
   InodeChange,
   InodeFields,
   InodeInfo,
@@ -426,30 +427,36 @@ export function modelVolume(
           const block = disk.nodes.get(reader.ino)?.blocks.get(reader.offset / BLOCK);
           if (block !== OFFLINE) reading!.delete(reader);
         }
+        // As a mount does, list each block once.
+        const byBlock = Map.groupBy(reading ?? [], ({ ino, offset }) => `${ino} ${offset}`);
         return [
-          ...[...waiting].map((ino) => (
-            { ino, offset: disk.get(ino).size - 1 & -BLOCK, needsAll: true, uid: null }
-          )),
-          ...[...reading ?? []].map(({ ino, offset, uid }) => ({
-            ino,
-            offset,
-            needsAll: false,
-            uid,
-          })),
+          ...[...waiting].map((ino): DataWaiter => {
+            const offset = disk.get(ino).size - 1 & -BLOCK;
+            return { ino, offset, ops: ["read"], needsAll: true, uid: null };
+          }),
+          ...byBlock.values().map((calls): DataWaiter => {
+            const [{ ino, offset, uid }] = calls,
+              ops = new Set(calls.map(({ op }) => op ?? "read" as const));
+            return { ino, offset, ops: [...ops], needsAll: ops.has("write"), uid };
+          }),
         ];
       }),
     // As a mount of the kernel module.
     awaitNews: () => Promise.resolve(null),
     endAwaitingNews: () => Promise.resolve(),
-    failWaiters: (ino, errno, offset) =>
+    failWaiters: (ino, errno, offset, only) =>
       call("failWaiters", () => {
         // On a mount they would have kept it from going. Here they go with it, as in `waiters`.
         if (!disk.nodes.has(ino)) return;
         const isMeant = (at: number) => (offset ?? at) === at;
         const last = (disk.nodes.get(ino)?.size ?? 0) - 1 & -BLOCK;
-        if (isMeant(last) && waiting.delete(ino)) failed.push(ino);
+        if (isMeant(last) && (only?.op ?? "read") === "read" && waiting.delete(ino)) {
+          failed.push(ino);
+        }
         for (const reader of reading ?? []) {
           if (reader.ino !== ino || !isMeant(reader.offset)) continue;
+          const { op = "read", uid } = reader;
+          if (only && (only.op !== op || (only.uid ?? uid) !== uid)) continue;
           reader.errno = errno;
           reading!.delete(reader);
           failed.push(ino);

@@ -3,6 +3,7 @@
  * what the data device holds, through the mounts' real throttle, while others read released files.
  * Meanwhile agents are killed or frozen, nodes and the whole cluster crash, the target goes away, and
  * files that cannot be released fill the device. Beside every long wait somebody saves small notes.
+ * Each life opens with a wait that has a deadline of its own (doomed_waits.ts).
  *
  * Demanded: every wait ends; readers get no error; every file reads right in the end; and each ENOSPC
  * has one of three causes, which are counted: no agent, a target that stays away, or nothing to free.
@@ -24,6 +25,7 @@ import { WritingNode } from "../model/writing_node.ts";
 import { GRACE_MS } from "../../../archive/transfer/space/release_queue.ts";
 import { RELEASABLE } from "../../../archive/stored/state/queues.ts";
 import { requireNothingToDo } from "./amnesia.ts";
+import { DoomedWait, newDoomedTally } from "./doomed_waits.ts";
 import { newOpenFilesTally, OpenFiles } from "./open_files.ts";
 
 const DEVICE = 1 << 20, TIMES = 5, WRITE = 2 * BLOCK;
@@ -54,6 +56,7 @@ export const newCrowdedTally = () => ({
   withoutTarget: 0,
   withNothingToFree: 0,
   ...newOpenFilesTally(),
+  ...newDoomedTally(),
 });
 
 interface Node {
@@ -76,7 +79,7 @@ export class CrowdedLife extends Rig {
   readonly #openFiles: OpenFiles;
 
   constructor(private readonly seed: number, private readonly tally = newCrowdedTally()) {
-    super(["a"], seed);
+    super(["a", "b"], seed);
     this.#openFiles = new OpenFiles({
       site: this,
       tally,
@@ -86,14 +89,19 @@ export class CrowdedLife extends Rig {
       explain: (path) => this.#explain(path),
     });
     this.leastSleepMs = 100;
-    this.disk.capacity = DEVICE;
     this.set({
       settleMs: 600_000,
       copyRate: this.#pick([64, 128, 256]) << 10,
       writeWaitMs: WRITE_WAIT_MS,
       takeoverMs: TAKEOVER_MS,
       chunkBytes: 4 * BLOCK,
-      rules: [rule("kept/", ["a"], false), rule("scratch/", []), rule("", ["a"])],
+      rules: [
+        rule("kept/", ["a"], false),
+        rule("scratch/", []),
+        rule("other/", ["b"]),
+        rule("", ["a"]),
+      ],
+      catalog: { ...this.policy.catalog, targets: ["a"] },
     });
   }
 
@@ -107,14 +115,20 @@ export class CrowdedLife extends Rig {
 
   async run(): Promise<void> {
     await initArchive(this.env());
+    const doomed = new DoomedWait(this, this.seed, this.tally);
+    await doomed.prepare();
     for (const host of ["one", "two"]) {
       const mount = { waiting: new Set<number>(), reading: new Set<never>(), failed: [] };
       this.#nodes.push({ writing: new WritingNode(this, host), agent: null, frozen: null, mount });
       await this.#startAgent(this.#nodes.at(-1)!);
     }
     await this.sleep(2000);
-    const all = [this.#trickle(), this.#watch()];
+    const all: Promise<unknown>[] = [];
     try {
+      await doomed.run(this.#nodes);
+      for (const { mount } of this.#nodes) mount.failed.length = 0;
+      await this.#resize(DEVICE);
+      all.push(this.#trickle(), this.#watch());
       if (this.seed % 4 === 1) await Promise.race([...all, this.#writeTooMuch()]);
       all.push(...[0, 1, 1].map((nr, pid) => this.#write(this.#nodes[nr], pid)));
       all.push(...this.#openFiles.start(), this.#read(), this.#disturb());

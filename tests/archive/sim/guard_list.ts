@@ -46,6 +46,30 @@ export const GUARDS: Record<string, Guard> = {
     life: "crowded",
     harm: /does not end/,
   },
+  "others-prolong-no-wait": {
+    file: "archive/transfer/stage/room_wait.ts",
+    right: 'prospect.kind === "coming" && await this.#isCopying(agent)',
+    wrong: "agent.progress.stampedFiles > 0",
+    life: "crowded",
+    harm: /has outlasted its deadline/,
+  },
+  "no-saving-up-in-vain": {
+    file: "archive/transfer/space/room.ts",
+    right: "await outlookFor(agent, need)",
+    wrong:
+      'freshReports(agent, state).length > 0 && state.forecast?.isComing ? { kind: "coming" } : ' +
+      "await outlookFor(agent, need)",
+    life: "crowded",
+    harm: /has outlasted its deadline|save up room in vain/,
+  },
+  "only-own-outages-count": {
+    file: "archive/agent/forecaster.ts",
+    right: "const isOutage = this.#found",
+    wrong:
+      "const isOutage = agent.targets.keys().some((name) => agent.destinations.isFailing(name)) || this.#found",
+    life: "crowded",
+    harm: /a wrong answer/,
+  },
   "other-versions-are-tried": {
     file: "archive/transfer/read/fetch.ts",
     right: "...ofAnyVersion ?",

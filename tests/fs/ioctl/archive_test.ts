@@ -29,6 +29,7 @@ import {
   IOC_IAX_RETENTION,
   IOC_IAX_SIZE,
   IOC_SETATTR_MORE,
+  IOC_WAIT_OF_USER,
   IocDataWaitErr,
   IocSetattrMore,
 } from "../../../format/ioctl.ts";
@@ -287,6 +288,11 @@ Deno.test("DATA_WAIT_ERR gives waiters of a range an error of the archive's", as
   await fails(call((x) => x.ino = 1n), EINVAL);
   assert.equal((await call((x) => x.count = 0n)).result, 0);
   assert.equal((await call((x) => x.op = 6n)).result, 0, "no writers");
+  const ofUser = (uid: bigint) => 1n | IOC_WAIT_OF_USER | uid << 32n;
+  const others = [20, 21].map((id) => a.m.fs.waiters.add(ino, 1, 1, id, a.m.fs.waiters.changes));
+  others.forEach(({ details }, i) => details.uid = 2 ** 32 - 2 - i);
+  assert.equal((await call((x) => x.op = ofUser(2n ** 32n - 2n))).result, 1, "one user's calls");
+  assert.deepEqual([20, 21].map((id) => a.m.fs.waiters.interrupt(id)), [false, true]);
   assert.equal((await call(() => {})).result, 1);
   assert.ok(a.m.fs.waiters.interrupt(12));
   assert.equal((await call((x) => [x.offset, x.count] = [0n, 1n << 62n])).result, 1);
