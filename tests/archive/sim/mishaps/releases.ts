@@ -14,20 +14,30 @@ export function checkRelease(world: World, before: Node, node: Node): void {
   // A repair releases what has rotted, and stages it again.
   if (world.versions.wrongBlocks(before).length > 0) return;
   const [path] = world.files().find(([, { ino }]) => ino === node.ino)!;
-  const version = world.versions.of(node), stamp = currentStamp(node)!;
   assert.ok(!PINS.has(node), `${path} was released although it is pinned`);
   world.count("releases checked");
-  if (world.moved.has(node.ino)) return world.count("excused: moved during its release");
+  const fault = faultIn(world, before, node, world.targetsOf(path));
+  if (fault === null) return;
+  // A file that was moved during its release needs all copies of a rule that it was under.
+  const isExcused = world.moved.get(node.ino)
+    ?.some((earlier) => faultIn(world, before, node, world.targetsOf(earlier)) === null);
+  assert.ok(isExcused, `${path} was released${fault}`);
+  world.count("excused: moved during its release");
+}
+
+/** Says what is wrong with the released file's copies on these targets, or returns null. */
+function faultIn(world: World, before: Node, node: Node, names: readonly string[]): string | null {
+  const version = world.versions.of(node), stamp = currentStamp(node)!;
   const wasReadBack =
     before.xattrs.get(`${LOCAL_PREFIX}shared`) === `${stamp.dataSeq} ${stamp.dataVersion}`;
-  const hasOtherThanTape = world.targetsOf(path).some((name) => !world.site.places[name].isTape);
-  for (const name of world.targetsOf(path)) {
-    const isThere = world.seemingHoldings(name).canStage(node, version);
-    assert.ok(isThere, `${path} was released without a copy on ${name}`);
+  const hasOtherThanTape = names.some((name) => !world.site.places[name].isTape);
+  for (const name of names) {
+    if (!world.seemingHoldings(name).canStage(node, version)) return ` without a copy on ${name}`;
     if (wasReadBack || world.site.places[name].isTape && hasOtherThanTape) continue;
-    for (const piece of stamp.pieces.filter(({ within }) => within)) {
-      const isGood = world.holdings(name).hasPiece(version, piece);
-      assert.ok(isGood, `${path} was released, and shares a chunk that has rotted on ${name}`);
+    const shared = stamp.pieces.filter(({ within }) => within);
+    if (!shared.every((piece) => world.holdings(name).hasPiece(version, piece))) {
+      return `, and shares a chunk that has rotted on ${name}`;
     }
   }
+  return null;
 }

@@ -27,8 +27,8 @@ export class World {
   unseen = noneUnseen();
   /** The two targets in use. */
   names = ["a", "b"];
-  /** The inodes that were moved while processes ran, which may go by their earlier rule. */
-  readonly moved = new Set<number>();
+  /** The earlier paths of inodes that were moved while processes ran, whose rules may still count. */
+  readonly moved = new Map<number, string[]>();
 
   constructor(seed: number, private readonly tally: Map<string, number>) {
     const site = this.site = new Site(["a", "b"], seed);

@@ -49,7 +49,7 @@ export class Writers {
     } else if (random.oneIn(5)) {
       const to = this.#newPath();
       disk.rename(disk.at(path), disk.at(to));
-      world.moved.add(node.ino);
+      world.moved.set(node.ino, [...world.moved.get(node.ino) ?? [], path]);
       this.claims.moved(world.versions.of(node));
       world.note(`moved ${path} to ${to}`);
     } else if (random.below(4) === 0) this.#save(path, node);
