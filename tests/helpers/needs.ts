@@ -38,3 +38,9 @@ export const whyNoTmpfs = (): string | null =>
 
 export const whyNoExt4 = (): string | null =>
   succeeds("grep -qw ext4 /proc/filesystems || modinfo ext4") ? whyNoLoops() : "needs ext4";
+
+/** The trial mount fails for lack of options, but makes the kernel load its module. */
+export const whyNoAutofs = (): string | null =>
+  succeeds("unshare -m mount -t autofs trial /tmp; grep -qw autofs /proc/filesystems")
+    ? null
+    : "needs autofs";

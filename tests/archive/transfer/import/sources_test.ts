@@ -1,11 +1,10 @@
 /** Sources as sites have them, on a real mount. */
 
 import { adminTest } from "../../../helpers/admin.ts";
-import { whyNoLoops } from "../../../helpers/needs.ts";
+import { whyNoAutofs, whyNoLoops } from "../../../helpers/needs.ts";
 
 const here = (path: string) => new URL(path, import.meta.url).pathname;
 const BEGIN = `. '${here("../../../cli/archive.sh")}'; configure nas; archive init`;
-const hasAutofs = /\bautofs\b/.test(Deno.readTextFileSync("/proc/filesystems"));
 
 adminTest(
   "import takes inode numbers of 64 bits, links to its places, and a stream",
@@ -79,5 +78,5 @@ adminTest(
   has "$(archive status)" 'maps: the source can go.*names that an automounter does not list'
   down
 `,
-  { unless: hasAutofs ? null : "needs autofs" },
+  { unless: whyNoAutofs() },
 );
