@@ -67,7 +67,7 @@ export interface CallOptions<T> {
    * silence their directory.
    */
   readonly path?: string;
-  /** Called when the call is given up. */
+  /** Called when the call is refused or given up. */
   readonly abort?: (reason: SilenceError) => void;
   /** Receives the result of a call that was given up, for example to close it. */
   readonly discard?: (result: T) => void;
@@ -130,7 +130,10 @@ export class Liveness implements Disposable {
   /** Runs `work`. Rejects with a `SilenceError` if the server is silent, or `work` is overdue. */
   call<T>(work: () => Promise<T>, options: CallOptions<T>): Promise<T> {
     const refusal = this.refusal(options.path);
-    if (refusal !== null) return Promise.reject(refusal);
+    if (refusal !== null) {
+      options.abort?.(refusal);
+      return Promise.reject(refusal);
+    }
     return new Promise((resolve, reject) => {
       const call: Call = {
         ...options,

@@ -45,12 +45,13 @@ import { rethrowIfFatal, TargetError } from "../../base/errors.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import { type CallBytes, DirectoryDraft, type IncomingFile } from "./directory_draft.ts";
 import { PackFolders } from "./directory_folders.ts";
+import { watchedDirectory } from "./directory_liveness.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { checkedKey, isKey } from "../../base/keys.ts";
 import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_names.ts";
 import { probeKey, proveTarget } from "./probe.ts";
 import { ScopedReader } from "./scope.ts";
-import { Liveness, type LivenessOptions, SilenceError } from "../../base/liveness.ts";
+import { type Liveness, type LivenessOptions, SilenceError } from "../../base/liveness.ts";
 import { Slots } from "../../base/slots.ts";
 import { slowestMs } from "../../base/slowest.ts";
 import type { ByteSource, Draft, ReadOptions, RemovableTarget } from "../../base/target.ts";
@@ -214,21 +215,20 @@ export class DirectoryTarget implements RemovableTarget {
   readonly liveness: Liveness;
   readonly #threads: Slots;
   readonly #deadlineMs: number;
+  readonly #stopListening: () => void;
   #sweptAt = 0;
 
   constructor(
     readonly name: string,
     private readonly root: string,
-    { directories = 1, deadlineMs = 60_000, onLateProbe }: DirectoryOptions = {},
+    { directories = 1, deadlineMs = 60_000, onLateProbe = () => {} }: DirectoryOptions = {},
   ) {
     this.#deadlineMs = deadlineMs;
     this.#threads = new Slots(Math.max(1, Math.floor(SHARED_THREADS / directories) - 1));
-    this.liveness = new Liveness({
-      probe: () => this.#probe(),
-      isInKernel: true,
-      onLateProbe,
-      deadlineMs,
-    });
+    const { liveness, listeners } = watchedDirectory(root, deadlineMs);
+    this.liveness = liveness;
+    listeners.add(onLateProbe);
+    this.#stopListening = () => listeners.delete(onLateProbe);
   }
 
   async prepare(): Promise<void> {
@@ -519,22 +519,6 @@ export class DirectoryTarget implements RemovableTarget {
     void this.#threads.run(() => file.close());
   }
 
-  /**
-   * Resolves when the filesystem has answered, if only with an error. A network filesystem passes
-   * `statfs` to its server. A local or FUSE filesystem answers that from memory, so the probe also
-   * reads a label past the caches.
-   */
-  async #probe(): Promise<void> {
-    const readLabel = async () => {
-      await statfs(this.root);
-      const [{ name }] = await entriesOf(`${this.root}/${LABELS}`);
-      using file = await DiskFile.open(`${this.root}/${LABELS}${name}`, O_RDONLY | O_NONBLOCK);
-      file.setDirect(true);
-      await file.read(alignedBuffer(PAGE), 0);
-    };
-    await Promise.allSettled([readLabel()]);
-  }
-
   #takePair(): Uint8Array[] {
     return this.#sparePairs.pop() ?? [alignedBuffer(CHUNK), alignedBuffer(CHUNK)];
   }
@@ -548,7 +532,7 @@ export class DirectoryTarget implements RemovableTarget {
   }
 
   [Symbol.dispose](): void {
-    this.liveness[Symbol.dispose]();
+    this.#stopListening();
     this.#sparePairs.length = 0;
   }
 }

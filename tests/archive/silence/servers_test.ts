@@ -137,6 +137,10 @@ testUnless(
       const places = Array.from({ length: 50 }, () => placeOf(`${dir.path}/b`));
       await Promise.all(calls);
       assert.deepEqual(new Set(await Promise.all(places)), new Set([null]));
+      for (let reloads = 0; reloads < 20; reloads++) {
+        using again = new DirectoryTarget("b", `${dir.path}/b`, options);
+        await assert.rejects(again.sizeOf("k"), /no reply/);
+      }
       await sound.store("a", sourceOf(new Uint8Array(9)));
       await assert.rejects(hung[0].remove("a"), { kind: "unavailable" });
     }
