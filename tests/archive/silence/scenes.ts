@@ -64,6 +64,8 @@ export class Scene extends TapeSite {
     // The silent targets come first, so that every loop over the targets meets them first.
     super({ targets: [...kind.targets, "a"] });
     this.library.startTimer = this.startTimer;
+    // The files behind the silent ones then come in later batches.
+    this.batch = 2;
     kind.prepare?.(this);
     const far = kind.targets.length > 0 ? kind.targets : ["a"];
     this.set({

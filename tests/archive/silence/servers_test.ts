@@ -186,7 +186,7 @@ adminTest(
   String.raw`
   . '${WORDS}'
   configure nas; archive init; cp original $MNT/f; archive release --wait $MNT/f
-  printf '#!/bin/sh\ntouch %s/asked.$(basename $0)\nwhile [ -d %s ]; do sleep 1; done\n' $PWD $PWD/bin >bin/id
+  printf '#!/bin/sh\ntouch %s/asked.$(basename $0)\nwhile [ -d /proc/$PPID ]; do sleep .5; done\n' $PWD >bin/id
   chmod +x bin/id; cp bin/id bin/mtx
   (cat $TOML; echo "target.lto = { changer = '/dev/null', drives = ['/dev/nst0'], barcodes = ['A*'], records = '$PWD/lto.db' }") >tape.toml
   fails 1 'the library has not said where' scoutfs archive tape list -c tape.toml & listing=$!
@@ -194,6 +194,6 @@ adminTest(
   eventually '[ -e asked.id ]'
   cmp original $MNT/f; is $(grep -c 'stays in force' agent.log) 0
   eventually "grep -q \"stays in force: cannot look up user 'alice'\" agent.log"
-  wait $listing; stop_agent; down; mv bin gone; sleep 1
+  wait $listing; stop_agent; down
 `,
 );
