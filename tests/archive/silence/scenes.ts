@@ -83,13 +83,13 @@ export class Scene extends TapeSite {
     await scene.endAll();
     const offline = [...scene.disk.tree()].filter(([path]) => /off|film/.test(path));
     assert.doesNotMatch(await scene.release({}, offline.map(([, { ino }]) => ino)), /later/);
+    // Two imports put the silent part first in the queue, however the source orders its names.
     for (const dir of ["far", "near"]) {
       Deno.mkdirSync(`${scene.#source}/${dir}`);
       for (const nr of [1, 2, 3]) {
         Deno.writeFileSync(`${scene.#source}/${dir}/${nr}`, scene.bytes(5000));
       }
-    }
-    if (kind.mount !== undefined) {
+      if (kind.mount === undefined) continue;
       assert.deepEqual(await scene.import(await openArchive(scene.env())), []);
     }
     for (const name of ["far/new", "both/new", "near/new"]) scene.file(name);

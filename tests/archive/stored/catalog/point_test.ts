@@ -124,6 +124,8 @@ for (const fault of FAULTS) {
       assert.deepEqual((await writePoint(archive)).targets, ["a"]);
       assert.deepEqual([...archive.monitor.alerts.keys()], ["catalog on b"]);
       [isBroken, s.places.b.fault] = [false, null];
+      // A silent target is used again once it has answered a probe.
+      if (fault === "silent") await s.sleep(2000);
       await writePoint(archive);
       assert.equal(archive.monitor.alerts.size, 0);
       await assertRestores(s);
