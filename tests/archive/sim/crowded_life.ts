@@ -369,7 +369,7 @@ export class CrowdedLife extends Rig {
         const until = this.now + ms + TARGET_PAUSE_MS;
         if (isLong) this.#noTarget = { from: this.now + WRITE_WAIT_MS - NEWS_MS, until };
         else tally.shortOutages++;
-        a.fault = this.#pick(["away", "unmounted", "full"] as const);
+        a.fault = this.#pick(["away", "unmounted", "full", "silent"] as const);
         await this.sleep(ms);
         a.fault = null;
         // Outages that follow each other are one long one.
