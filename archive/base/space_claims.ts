@@ -66,9 +66,10 @@ export class SpaceClaims {
   refusal = { most: Infinity, mostHeld: Infinity, from: 0, until: 0 };
   /**
    * The last count of the supply, which may still be running. Between the times `from` and `until`,
-   * it also serves other files that need no more than `bytes`.
+   * it also serves other files that need no more than `bytes`. It yields null if it fails.
    */
-  lastCount: { supply: Promise<Supply>; bytes: number; from: number; until: number } | null = null;
+  lastCount: { supply: Promise<Supply | null>; bytes: number; from: number; until: number } | null =
+    null;
   /**
    * The files that are queued for releasing before the time `until` were found to wait for these
    * failing targets (`transfer/space/release_queue.ts`).

@@ -288,9 +288,11 @@ export class WaiterService {
     wait.isBeingJudged = true;
     this.#waits.forget(one.recall);
     try {
-      wait.room ??= new RoomWait(one.began, one.findUnqueued);
-      return await wait.room.isInVain(agent, failure, isWriter) &&
-        (isWriter || await isOpenForWriting(agent, file));
+      // A reader's time counts only while the file stays open for writing. Otherwise another
+      // program's brief attempt to write would end the reader's long wait.
+      const hasDeadline = isWriter || await isOpenForWriting(agent, file);
+      wait.room = hasDeadline ? wait.room ?? new RoomWait(one.began, one.findUnqueued) : undefined;
+      return await wait.room?.isInVain(agent, failure, isWriter) ?? false;
     } finally {
       wait.isBeingJudged = false;
     }

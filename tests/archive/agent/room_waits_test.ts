@@ -211,6 +211,20 @@ appendTest("the space of a pinned file is no prospect", async ({ rig, append }) 
   assertEnds(await append(), ENOSPC, CONFIRM_MS);
 });
 
+Deno.test("a reader that has long waited for space outlasts another program's failed appends", async () => {
+  const rig = await Rig.make(["a", "b"], POLICY), table = rig.file("table", HALF);
+  await rig.release({ wait: true });
+  rig.disk.capacity = DEVICE;
+  rig.file("scratch/f", DEVICE);
+  await rig.whileRunning(async () => {
+    const read = readAt(rig, table, 0);
+    await rig.sleep(2 * WAIT_MS);
+    for (let i = 0; i < 6; i++) assert.equal(await waitToChange(rig, table), ENOSPC);
+    rig.disk.remove(rig.disk.at("scratch/f"));
+    assert.equal(await read, 0);
+  });
+});
+
 const alertsIn = async (rig: Rig) =>
   (await archiveStatus(await rig.archive())).agents.flatMap(({ alerts }) => alerts ?? []).join(
     "\n",

@@ -115,6 +115,17 @@ Deno.test("a count reads as many files as the need takes, however many there are
   assert.ok(costs[1] < costs[0] + 10, `${costs}`);
 });
 
+Deno.test("a count that ends with its job does not fail another file that waits for it", async () => {
+  const { rig, agent } = await queued(0), stop = new AbortController();
+  rig.disk.capacity = rig.disk.usedBytes;
+  const need = { ino: null, bytes: BLOCK, stopsWriters: false };
+  const ofJob = outlookFor({ ...agent, signal: stop.signal }, need),
+    other = outlookFor(agent, need);
+  stop.abort(new Error("deposed"));
+  await assert.rejects(ofJob, /deposed/);
+  assert.equal((await other).kind, "coming");
+});
+
 Deno.test("a count gives an endless walk up, goes on with the next, and is then never hopeless", async () => {
   const { rig, agent, ofA } = await queued(0), scratch = rig.file("scratch", BLOCK);
   let walked = 0;
