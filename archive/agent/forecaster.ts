@@ -62,7 +62,10 @@ const LEASE_MS = 10_000;
 const MOST_BEAT_MS = 2000;
 const DEAD_REPORT_MS = 10 * REPORT_EVERY_MS;
 const RENEWAL_POLL_MS = 250;
-/** A refused writer's file is reported as too large if it occupies more than this share of the device. */
+/**
+ * A refused writer's file is reported as too large if it occupies more than this share of the
+ * device.
+ */
 const OVERSIZED_SHARE = 1 / 2;
 /**
  * How long extra space stays reserved for a reader after copying has stopped. This is long enough
@@ -272,7 +275,8 @@ export class Forecaster {
     // that fill the device.
     const isIdle = total - free <= policy.release.above * total && this.#longestWaitMs === 0;
     this.#isRefusalDue = this.#hasFoundNothing = !isFound && !hasCome && !isIdle;
-    // While more than the reserve is free, the writer is only slowed, and may still finish its file.
+    // While more than the reserve is free, the writer is only slowed, and may still finish its
+    // file.
     const isRefused = this.#hasFoundNothing && freeNow <= reserve;
     if (isRefused && largest && onlineBytesOf(largest) > OVERSIZED_SHARE * total) {
       alertUnfinished(agent, largest, total);

@@ -89,8 +89,8 @@ export class SpaceClaims {
   }
 
   /**
-   * When a file last lacked space that copying or repairing can free, even if `lack` does not record
-   * that shortage.
+   * When a file last lacked space that copying or repairing can free, even if `lack` does not
+   * record that shortage.
    */
   refusedAt = -Infinity;
 

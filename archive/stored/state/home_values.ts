@@ -346,8 +346,8 @@ export interface RosterEntry {
    */
   readonly lacksBytes?: number;
   /**
-   * True if the agent has recently lacked space for staging that copying or repairing may free, even
-   * if `lacksBytes` is 0.
+   * True if the agent has recently lacked space for staging that copying or repairing may free,
+   * even if `lacksBytes` is 0.
    */
   readonly lacksRoom?: boolean;
   /** The names of the targets that the agent's configuration uses. Older agents omit it. */

@@ -1,6 +1,6 @@
 /**
- * Asks the targets whether a file's copies are still there and still good. obstacle.ts calls this as
- * its last check before a release, because copies/safety.ts knows only the packs' records.
+ * Asks the targets whether a file's copies are still there and still good. obstacle.ts calls this
+ * as its last check before a release, because copies/safety.ts knows only the packs' records.
  *
  * Invariant: data that a version shares with earlier versions was verified only when it was first
  * stored. So before the version's first release, that data is read again from each copy that needs

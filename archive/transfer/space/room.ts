@@ -34,7 +34,9 @@ const FRESH_MS = 1000;
 /** A file, or a part of it, does not fit on the data device now. */
 export class NoRoomError extends FsError {
   override readonly name = "NoRoomError";
-  /** Only `most` of its `bytes` would fit. `need` also includes the room that staging must leave. */
+  /**
+   * Only `most` of its `bytes` would fit. `need` also includes the room that staging must leave.
+   */
   constructor(
     readonly bytes: number,
     most: number,
@@ -167,8 +169,8 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<n
 }
 
 /**
- * Returns the least free or releasable space with which `makeRoom` finds room for `bytes`. It leaves
- * out what the keeper has added to the reserve for a while.
+ * Returns the least free or releasable space with which `makeRoom` finds room for `bytes`. It
+ * leaves out what the keeper has added to the reserve for a while.
  */
 async function spaceNeeded(agent: Agent, bytes: number, isHeld: boolean, reserve: number) {
   const { total } = await agent.volume.dataSpace(), { above } = agent.policy.release;
@@ -178,7 +180,9 @@ async function spaceNeeded(agent: Agent, bytes: number, isHeld: boolean, reserve
   return Math.min(total, bytes + Math.max(forWriters, isHeld ? readersRoom(agent, total) : 0));
 }
 
-/** Returns the refusal of `bytes`, of which only `most` fit, and asks the keeper to help if it can. */
+/**
+ * Returns the refusal of `bytes`, of which only `most` fit, and asks the keeper to help if it can.
+ */
 async function refuse(
   agent: Agent,
   ino: number | null,

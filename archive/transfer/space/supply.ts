@@ -66,9 +66,9 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
 }
 
 /**
- * Returns walks over the files that may need a copy. The files that `agents` are copying come first,
- * since the count may give the other walks up. Then follow the files that have changed up to the
- * data_seq `seq`, and the postponed ones.
+ * Returns walks over the files that may need a copy. The files that `agents` are copying come
+ * first, since the count may give the other walks up. Then follow the files that have changed up to
+ * the data_seq `seq`, and the postponed ones.
  */
 export async function uncopiedFiles(
   agent: Agent,
