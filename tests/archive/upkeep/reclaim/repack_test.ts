@@ -214,7 +214,7 @@ Deno.test("no file is made of a pack that was repacked, while the new one is out
   assert.ok(!y.has(pack));
   y.drop("packs/", "a");
   y.places.b.fault = "away";
-  assert.deepEqual(await y.restore({ paths: ["z"], at: hadZ }), ["failed z"]);
+  assert.deepEqual(await y.restore({ paths: ["z"], at: hadZ }), ["damage", "failed z"]);
   y.places.b.fault = null;
   assert.deepEqual(await y.restore({ paths: ["z"], at: hadZ }), []);
   assert.deepEqual(await y.texts(), textsOf("y", "z"));
