@@ -42,8 +42,9 @@ export interface LivenessOptions {
    */
   readonly probe?: (signal: AbortSignal) => Promise<unknown>;
   /**
-   * True if the calls are system calls. Their quick answers may come from this host's caches, so they do not show
-   * that the server lives. And they cannot be aborted: each keeps a thread until it returns.
+   * True if the calls are system calls. Their quick answers may come from this host's caches, so
+   * those do not show that the server lives. Such a call cannot be aborted either: it keeps a thread
+   * until it returns.
    */
   readonly isInKernel: boolean;
   /**

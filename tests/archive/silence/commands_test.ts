@@ -1,7 +1,7 @@
 /**
  * Each kind of target and source (scenes.ts) falls silent under each command. A command runs twice in
- * virtual time, without and with the silence. It must end as soon, give or take one timeout, send few
- * requests, and do its work on the files that do not need what is silent.
+ * virtual time, without and with the silence. It must end as soon, give or take one timeout, send no
+ * request after that timeout, and do its work on the files that do not need what is silent.
  * real_test.ts runs the command lines themselves.
  */
 
@@ -30,8 +30,6 @@ import { type Kind, KINDS, Scene } from "./scenes.ts";
 type Row = (archive: Archive, scene: Scene, isSilent: boolean) => Promise<unknown>;
 
 const NOW = { wait: false, dryRun: false };
-/** The requests that a command may have in flight when the silence is found. */
-const MOST_REQUESTS = 8;
 /** A command's own polling can round its time up by this much. */
 const POLLS_MS = 2000;
 const quiet = () => {};
@@ -132,10 +130,14 @@ Deno.test("each command has a row", () => {
 async function tookMs(kind: Kind, row: Row, isSilent: boolean): Promise<number> {
   await using scene = await Scene.of(kind);
   const objects = () => Object.values(scene.places).flatMap(({ objects }) => [...objects.keys()]);
-  const env = scene.env(), archive = await openArchive(env), began = scene.now, before = objects();
+  /** The number of requests at the command's first step after its timeout. */
+  let requests: number | undefined;
+  const began = scene.now, before = objects();
+  const step = () => void (scene.now - began >= kind.timeoutMs && (requests ??= scene.requests));
+  const env = scene.env({ step }), archive = await openArchive(env);
   scene.isSilent = isSilent;
   await row(archive, scene, isSilent);
-  assert.ok(scene.requests <= MOST_REQUESTS, `${scene.requests} requests`);
+  assert.equal(scene.requests, requests ?? scene.requests, "it is asked after its timeout");
   assert.equal(env.monitor.failures.badCopy, 0, "silence is taken for damage");
   assert.deepEqual(before.filter((key) => !objects().includes(key)), []);
   return scene.now - began;

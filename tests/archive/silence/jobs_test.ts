@@ -41,9 +41,11 @@ const JOBS: Record<string, (run: Run) => boolean> = {
   "requests": (run) => isOnline(run, "both/off"),
   "releasing": (run) => !isOnline(run, "near/on"),
   "copying": (run) =>
-    ["near/new", "both/new", ...hasSoundPart(run) ? ["in/near/3"] : []].every((path) =>
-      isCopied(run, path)
-    ),
+    [
+      "near/new",
+      "both/new",
+      ...hasSoundPart(run) ? [1, 2, 3, 4, 5].map((nr) => `in/near/${nr}`) : [],
+    ].every((path) => isCopied(run, path)),
   "writing the catalog": ({ scene, pointsBefore }) => pointsOnA(scene) > pointsBefore,
   "verifying": ({ monitor }) => monitor.done.verified.files > 0,
   "keeping": ({ monitor }) => monitor.keeperJobs().length > 0,

@@ -86,7 +86,7 @@ export class Scene extends TapeSite {
     // Two imports put the silent part first in the queue, however the source orders its names.
     for (const dir of ["far", "near"]) {
       Deno.mkdirSync(`${scene.#source}/${dir}`);
-      for (const nr of [1, 2, 3]) {
+      for (const nr of [1, 2, 3, 4, 5]) {
         Deno.writeFileSync(`${scene.#source}/${dir}/${nr}`, scene.bytes(5000));
       }
       if (kind.mount === undefined) continue;
