@@ -235,7 +235,7 @@ appendTest(
   async (t) => {
     const { rig, table } = t, began = rig.now;
     const errnos = await Promise.all([
-      waitToChange(rig, table).then((errno) => (assert.ok(rig.now - began < 1000), errno)),
+      waitToChange(rig, table, { isOver: () => rig.now - began > 1000 }),
       readAt(rig, table, 0),
       waitToChange(rig, table, { truncatesTo: 2 * FILE }),
     ]);
