@@ -72,6 +72,7 @@ const ROWS: Record<string, Row> = {
   async run(archive, scene) {
     await runOnce(archive);
     assert.ok(isCopied(scene, "near/new") && isCopied(scene, "both/new"));
+    if (scene.kind.mount === "/far") assert.ok(isCopied(scene, "in/near/5"), "in/near/5");
   },
   async restore(archive, scene) {
     await restore(archive, { paths: ["near/off"], to: "back" }, quiet);
