@@ -58,10 +58,10 @@ export class RoomWait {
   }
 
   #msUntilConfirmed(prospect: Prospect, now: number): number {
-    if (prospect.kind !== "none") {
-      this.#hopeless = null;
-      return Infinity;
-    }
+    // An uncertain prospect does not undo an earlier finding. Beside busy writers, a count can see
+    // the same blocks both as free and as part of a new file.
+    if (prospect.kind === "coming" || prospect.kind === "outage") this.#hopeless = null;
+    if (prospect.kind !== "none") return Infinity;
     // Begin again while the space to be had grows, as it does during the removal of a large file.
     if (this.#hopeless === null || prospect.most > this.#hopeless.most) {
       this.#hopeless = { most: prospect.most, since: now };
