@@ -9,7 +9,7 @@ import { mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { liveMount } from "./terminal/live.ts";
 import { printLine } from "./terminal/output.ts";
-import { formatSize } from "./terminal/sizes.ts";
+import { referenceSize } from "./terminal/sizes.ts";
 
 /** Space of one device, in blocks of `blockSize` bytes. */
 export interface Space {
@@ -43,7 +43,7 @@ export function computeSpace(st: StatfsMore, free: DeviceBlocks): [Space, Space]
 
 /** The table: every column right-aligned to its widest cell and followed by two spaces. */
 export function formatSpace(rows: readonly Space[], human: boolean): string[] {
-  const blocks = (r: Space, n: number) => human ? formatSize(n * r.blockSize) : `${n}`;
+  const blocks = (r: Space, n: number) => human ? referenceSize(n * r.blockSize) : `${n}`;
   const cells = [
     ["Type", "Size", "Total", "Used", "Free", "Use%"],
     ...rows.map((r) => [

@@ -63,7 +63,7 @@ export const command: CommandSpec = {
             ? ""
             : `, ${result.unreferenced} of them not referenced`;
           tryPrintError(
-            `${result.blocks} blocks${extra} in ${formatSize(result.bytes, " ")}${lost}`,
+            `${result.blocks} blocks${extra} in ${formatSize(result.bytes)}${lost}`,
           );
         } finally {
           line.clear();

@@ -31,7 +31,7 @@ import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine } from "./terminal/output.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 import { collect, parseSlots, requireNoConflict } from "./terminal/quorum_slots.ts";
-import { formatSize } from "./terminal/sizes.ts";
+import { referenceSize } from "./terminal/sizes.ts";
 import { openToChange } from "./terminal/devices.ts";
 import { printable } from "../format/text.ts";
 
@@ -318,7 +318,7 @@ function checkImageSize(path: string, bytes: number): void {
     const code = errnoOfFailure(e) ?? EFBIG;
     throw new FsError(
       code,
-      `${path}: an image file of ${formatSize(bytes)} cannot be made here: ${strerror(code)}`,
+      `${path}: an image file of ${referenceSize(bytes)} cannot be made here: ${strerror(code)}`,
     );
   } finally {
     removeFile(trial);
@@ -398,26 +398,26 @@ function usableSize(
   let size = newBytes ?? dev.size;
   if (limit > size) {
     printLine(
-      `Device size limit of ${formatSize(limit)} for ${which} device is greater than ${
-        formatSize(size)
+      `Device size limit of ${referenceSize(limit)} for ${which} device is greater than ${
+        referenceSize(size)
       } available, ignored.`,
     );
   } else if (limit > 0 && limit < size) {
     printLine(
-      `Limiting use of ${formatSize(size)} ${which} device to ${formatSize(limit)}`,
+      `Limiting use of ${referenceSize(size)} ${which} device to ${referenceSize(limit)}`,
     );
     size = limit;
   }
   if (size >= MIN_DEVICE_BYTES) return size;
-  const line = `${formatSize(size)} too small for min ${
-    formatSize(MIN_DEVICE_BYTES)
+  const line = `${referenceSize(size)} too small for min ${
+    referenceSize(MIN_DEVICE_BYTES)
   } ${which} device`;
   if (allowSmall) printError(`${line}, allowing with -A`);
   else if (newBytes === undefined) throw new FsError(EINVAL, `${line}: -A allows it`);
   else if (which === "meta") {
     printError(
       `note: ${
-        formatSize(size)
+        referenceSize(size)
       } of metadata suits this program, but the reference implementation ` +
         `reserves about 7 GiB before it allocates`,
     );
@@ -464,7 +464,7 @@ function printSummary(
 ): void {
   const blocks = (bytes: number, unit: number) => {
     const nr = Math.floor(bytes / unit);
-    return `${nr} (${formatSize(nr * unit, " ")})`;
+    return `${nr} (${referenceSize(nr * unit, " ")})`;
   };
   const sorted = [...slots].sort((a, b) => a.nr - b.nr);
   printLine(`Created scoutfs filesystem:

@@ -11,7 +11,7 @@ import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
 import { checkEmptyData, writeEmptyData } from "../fs/volume/offline.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
-import { formatSize } from "./terminal/sizes.ts";
+import { referenceSize } from "./terminal/sizes.ts";
 import { blocksText, identityLines, sizeLines, summary } from "./terminal/summary.ts";
 import { openToChange } from "./terminal/devices.ts";
 import { Refusal } from "../fs/volume/refusal.ts";
@@ -34,7 +34,9 @@ function obstacles(usedBlocks: number, neededBlocks: number, data: BlockDevice |
   const blocks = Math.floor((data?.size ?? Infinity) / SM_SIZE);
   if (data !== null && blocks < neededBlocks) {
     found.push(
-      `new data device ${data.name} of size ${formatSize(data.size)} has ${blocks} 4KiB blocks, ` +
+      `new data device ${data.name} of size ${
+        referenceSize(data.size)
+      } has ${blocks} 4KiB blocks, ` +
         `it needs at least ${blocksText(neededBlocks, SM_SIZE)} blocks.`,
     );
   }

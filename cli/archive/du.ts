@@ -18,7 +18,7 @@ const HEADINGS = ["FILES", "BYTES", "ONLINE", "OFFLINE", "NO COPY", "ALLOCATED"]
 function line(usage: Usage, name: string): string {
   const { files, bytes, offlineBytes, uncopiedBytes, allocatedBytes } = usage;
   const sizes = [bytes, bytes - offlineBytes, offlineBytes, uncopiedBytes, allocatedBytes];
-  return row([`${files}`, ...sizes.map((size) => formatSize(size, " "))], name);
+  return row([`${files}`, ...sizes.map((size) => formatSize(size))], name);
 }
 
 const jsonOf = (usage: Usage) => ({ ...usage, onlineBytes: usage.bytes - usage.offlineBytes });

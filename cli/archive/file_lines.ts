@@ -29,7 +29,7 @@ export function fileLines(
   const { path, data, size, pieces, sha256 } = file;
   const pack = [...new Set(pieces.map((piece) => piece.pack))].join(" ");
   return [
-    `${path}: ${data}, ${formatSize(size, " ")}${size === 0 ? "" : `, ${copiedText(file)}`}`,
+    `${path}: ${data}, ${formatSize(size)}${size === 0 ? "" : `, ${copiedText(file)}`}`,
     ...Object.entries({ ...more, pack, sha256 }).filter(([, value]) => value)
       .map(([name, value]) => `  ${name.padEnd(8)}${value}`),
   ];

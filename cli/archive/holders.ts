@@ -34,12 +34,11 @@ export interface ShownHolders {
   json(): object | null;
 }
 
-const sizeText = (bytes: number): string => formatSize(bytes, " ");
-const line = (bytes: number, what: string): string => `${sizeText(bytes).padStart(9)}  ${what}`;
+const line = (bytes: number, what: string): string => `${formatSize(bytes).padStart(10)}  ${what}`;
 
 function kindLine({ kind, bytes, owners }: Holding): string {
   const named = owners.slice(0, NAMED_OWNERS)
-    .map(({ uid, bytes }) => `${printable(accountName("user", uid))} ${sizeText(bytes)}`);
+    .map(({ uid, bytes }) => `${printable(accountName("user", uid))} ${formatSize(bytes)}`);
   const more = owners.length - named.length;
   if (more > 0) named.push(counted(more, "other"));
   return line(bytes, `${WORDS[kind]}: ${named.join(", ")}`);

@@ -9,7 +9,7 @@ export const counted = (count: number, one: string, many = `${one}s`): string =>
   `${count} ${count === 1 ? one : many}`;
 
 export const amountText = ({ files, bytes }: Amount, noun = "file"): string =>
-  `${counted(files, noun)} (${formatSize(bytes, " ")})`;
+  `${counted(files, noun)} (${formatSize(bytes)})`;
 
 /**
  * Formats a local time with its offset and milliseconds, so that `restore --at` finds exactly the

@@ -27,13 +27,13 @@ const REFUSED = { bytes: "writing", files: "creating" };
 function allocatedText({ limits, used, allocatedBytes = 0, reached }: ShownQuota): string {
   if (used === null || limits.bytes === null || used.bytes >= limits.bytes) return "";
   const matters = reached.includes("bytes") || allocatedBytes - used.bytes > limits.bytes / 10;
-  return matters ? `${formatSize(allocatedBytes, " ")} allocated` : "";
+  return matters ? `${formatSize(allocatedBytes)} allocated` : "";
 }
 
 function print(report: Report, quota: ShownQuota): void {
   const { kind, id, limits, used, reached } = quota;
   const name = kind === "project" ? id : accountName(kind, Number(id));
-  const size = (bytes?: number | null) => typeof bytes === "number" ? formatSize(bytes, " ") : "-";
+  const size = (bytes?: number | null) => typeof bytes === "number" ? formatSize(bytes) : "-";
   const cells = [
     size(used?.bytes),
     size(limits.bytes),

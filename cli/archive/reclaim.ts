@@ -39,7 +39,7 @@ function planLines(plan: Reclaiming, will: string): string[] {
   );
   if (remove.length > 0) lines.push(`${will} remove ${listText(remove)}`);
   if (repack.length > 0) {
-    const frees = formatSize(sum(repack.map(({ frees }) => frees)), " ");
+    const frees = formatSize(sum(repack.map(({ frees }) => frees)));
     lines.push(`${will} repack ${listText(repack)}, which frees about ${frees} in a later run`);
   }
   if (postpone.length > 0) {
@@ -130,7 +130,7 @@ export async function drainTarget(report: Report, target: string, options: Drain
     const what = keep
       ? `copy ${packs} of`
       : `move ${packs} and ${counted(plan.points, "restore point")} off`;
-    const lacking = `${formatSize(plan.bytesToCopy, " ")} are not yet on ${plan.to.join(", ")}`;
+    const lacking = `${formatSize(plan.bytesToCopy)} are not yet on ${plan.to.join(", ")}`;
     report.result(
       { kind: "plan", ...plan },
       `${dryRun ? "would" : "will"} ${what} ${target}: ${lacking}`,

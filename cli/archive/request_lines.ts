@@ -44,7 +44,7 @@ export function requestTable(report: Report, all: readonly RequestStatus[]): voi
       id.padEnd(16),
       user.padEnd(8),
       state.padEnd(9),
-      ...numbers.map((n) => `${n}`.padStart(9)),
+      ...numbers.map((n) => `${n}`.padStart(10)),
       outlook,
     ]
       .join("  ").trimEnd();
@@ -52,7 +52,7 @@ export function requestTable(report: Report, all: readonly RequestStatus[]): voi
   report.result(null, row("ID", "USER", "STATE", "", "FILES", "ONLINE", "FAILED", "BYTES"));
   for (const status of all) {
     const { id, uid, state, asked, online, failed } = status;
-    const numbers = [asked.files, online.files, failed.files, formatSize(asked.bytes, " ")];
+    const numbers = [asked.files, online.files, failed.files, formatSize(asked.bytes)];
     const line = row(id, accountName("user", uid), state, outlookOf(status), ...numbers);
     report.result(requestJson(status), line);
   }

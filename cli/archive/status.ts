@@ -31,7 +31,7 @@ import { writersJson, writersText } from "./writers.ts";
 const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
 
 const spaceText = ({ total, free }: ArchiveStatus["space"]): string =>
-  `${free === 0 ? 100 : Math.round(100 * (1 - free / total))}% of ${formatSize(total, " ")} used`;
+  `${free === 0 ? 100 : Math.round(100 * (1 - free / total))}% of ${formatSize(total)} used`;
 
 const STATES = { current: "ok", "went back": "has lost packs", unknown: "not checked yet" };
 
@@ -61,8 +61,8 @@ function lockRows({ until, tampered }: LockStatus): string[][] {
 
 function verifyingText({ bytes, ms, bytesPerSecond, everyMs, isTooSlow }: VerifyRound): string {
   if (ms === null) return "off: verify.rate is 0";
-  const rate = (perSecond: number) => `${formatSize(perSecond, " ")}/s`;
-  const round = `a round of ${formatSize(bytes, " ")} takes ${durationText(ms)} at ${
+  const rate = (perSecond: number) => `${formatSize(perSecond)}/s`;
+  const round = `a round of ${formatSize(bytes)} takes ${durationText(ms)} at ${
     rate(bytesPerSecond)
   }`;
   if (!isTooSlow) return round;

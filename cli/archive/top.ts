@@ -33,7 +33,7 @@ const STEPS: Readonly<Record<string, string>> = {
   requests: "staging requests",
 };
 
-const rateText = (bytes: number): string => bytes === 0 ? "-" : `${formatSize(bytes, " ")}/s`;
+const rateText = (bytes: number): string => bytes === 0 ? "-" : `${formatSize(bytes)}/s`;
 const spanText = (ms: number | null): string => ms === null ? "-" : durationText(ms);
 
 /** Formats a table. If there are no rows, even the heading is omitted. */
@@ -72,7 +72,7 @@ function agentLines(agents: readonly TopAgent[]): string[] {
 
 function queueRow(name: string, queue: QueueState): string[] {
   const { files, bytes, isPartial, bytesPerSecond, msLeft } = queue, more = isPartial ? "+" : "";
-  const amounts = [`${files}${more}`, `${formatSize(bytes, " ")}${more}`];
+  const amounts = [`${files}${more}`, `${formatSize(bytes)}${more}`];
   return [name, ...amounts, rateText(bytesPerSecond), spanText(msLeft)];
 }
 

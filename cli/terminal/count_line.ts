@@ -28,11 +28,11 @@ export class CountLine {
   /** Shows the progress as a number of metadata blocks. */
   show(blocks: number): void {
     const bytes = blocks * LG_SIZE;
-    this.#show(bytes, () => `${blocks} blocks (${formatSize(bytes, " ")})`);
+    this.#show(bytes, () => `${blocks} blocks (${formatSize(bytes)})`);
   }
 
   showBytes(bytes: number, all: number): void {
-    this.#show(bytes, () => `${formatSize(bytes, " ")} of ${formatSize(all, " ")}`);
+    this.#show(bytes, () => `${formatSize(bytes)} of ${formatSize(all)}`);
   }
 
   #show(bytes: number, amount: () => string): void {
@@ -41,7 +41,7 @@ export class CountLine {
     if (at - this.#last < INTERVAL_MS) return;
     this.#last = at;
     const seconds = (at - this.#begin) / 1000;
-    const rate = seconds > 0 ? `, ${formatSize(bytes / seconds, " ")}/s` : "";
+    const rate = seconds > 0 ? `, ${formatSize(bytes / seconds)}/s` : "";
     this.write(`\r\x1b[K${this.done} ${amount()}${rate}`);
     this.#shown = true;
   }

@@ -6,7 +6,7 @@
 import { LG_SIZE, SM_SIZE } from "../../format/constants.ts";
 import type { SuperBlock } from "../../format/super.ts";
 import { formatUuid } from "../../fs/volume/open.ts";
-import { formatSize } from "./sizes.ts";
+import { referenceSize } from "./sizes.ts";
 import { printable } from "../../format/text.ts";
 
 /** `width` is the column at which the values begin, including a value's further lines. */
@@ -36,4 +36,4 @@ export const sizeLines = (sb: SuperBlock): [string, string][] => [
 
 /** `4096 (256.00 MB)` */
 export const blocksText = (blocks: number, blockSize: number): string =>
-  `${blocks} (${formatSize(blocks * blockSize, " ")})`;
+  `${blocks} (${referenceSize(blocks * blockSize, " ")})`;

@@ -194,7 +194,7 @@ Deno.test("progress has rate and time left", () => {
     { files: 9, bytes: 2 ** 32 },
     64_000,
   );
-  assert.equal(text, "copied 1 file (1.00 GB), 25%, 16.00MB/s, 3 min left");
+  assert.equal(text, "copied 1 file (1.00 GiB), 25%, 16.00 MiB/s, 3 min left");
 });
 
 Deno.test("progress shows the latest phase for as long as it lasts", () => {

@@ -34,7 +34,7 @@ Deno.test("metadump and metarestore: a volume there and back, and what is refuse
 
     const dumped = scoutfs(dir, "metadump", "-d", "data", "meta", "dump");
     assert.equal(dumped.code, 0, dumped.err);
-    assert.match(dumped.err, /^\d+ blocks in [\d.]+ KB\n$/);
+    assert.match(dumped.err, /^\d+ blocks in [\d.]+ KiB\n$/);
     assert.ok(Deno.statSync(`${dir}/dump`).size < 10_000);
     const again = scoutfs(dir, "metadump", "meta", "dump");
     assert.equal(again.code, 1);

@@ -42,7 +42,7 @@ hostsTest("another node's writers keep their files online, and a lost store show
     assert.match(err, /d\/log stays online: it is open for writing \(see --force\)/);
     assert.deepEqual(await offline(), ["read"]);
     const { out } = await agent.try("status", "--space");
-    assert.match(out, /open for writing: 1234 1.00 MB, root 4.00 KB/);
+    assert.match(out, /open for writing: 1234 1.00 MiB, root 4.00 KiB/);
     assert.equal((await agent.try("release", `${dir}/log`)).code, 1);
     await agent.must("release", "--force", `${dir}/log`);
   } finally {

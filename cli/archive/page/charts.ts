@@ -3,6 +3,7 @@
 import { DAY_MS } from "../../../archive/base/policy/units.ts";
 import type { Usage } from "../../../archive/service/query/question.ts";
 import type { Tile } from "../../../archive/service/query/report/treemap.ts";
+import { UNITS } from "../../terminal/sizes.ts";
 import { escapedText } from "./markup.ts";
 import { filesText, shareText, sizeText } from "./words.ts";
 
@@ -23,7 +24,6 @@ export const FONT = 'system-ui, "Segoe UI", Roboto, "Liberation Sans", Arial, sa
 /** A tile of the treemap is hatched if at least this share of its bytes has no copy. */
 export const HATCHED_SHARE = 0.1;
 
-const UNITS = ["B", "KB", "MB", "GB", "TB", "PB", "EB"];
 const GRID = "#e8ecf1", INK = "#16202c";
 const SHOWN_LEVELS = 4;
 /** A bar chart has room for at least this many rows, so that a few bars do not get too thick. */

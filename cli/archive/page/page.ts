@@ -181,8 +181,8 @@ ${health.verdictBadge(status)}</header>
 ${health.problemsSection(status)}${summary(contents)}${panels.map(sectionOf)}
 ${health.targetsSection(status)}${health.cartridgesSection(status)}
 ${health.rehearsalsSection(mount, status)}
-<footer>Archive ${status.archive}, as of ${localTime(asOf)}. Sizes are those of regular files, and
-1 KB is 1,024 bytes. This page has names and sizes of all users' files.</footer>
+<footer>Archive ${status.archive}, as of ${localTime(asOf)}. Sizes are those of regular files.
+This page has names and sizes of all users' files.</footer>
 </main>
 <script id="charts" type="application/json">${json}</script>
 ${scripts.map((code) => markup`<script>${new Markup(code)}</script>`)}

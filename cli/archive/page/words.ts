@@ -3,7 +3,7 @@
 import { formatSize } from "../../terminal/sizes.ts";
 import { localTime } from "../times.ts";
 
-export const sizeText = (bytes: number): string => bytes === 0 ? "0 B" : formatSize(bytes, " ");
+export const sizeText = (bytes: number): string => bytes === 0 ? "0 B" : formatSize(bytes);
 export const countText = (count: number): string => count.toLocaleString("en-US");
 export const filesText = (files: number): string =>
   `${countText(files)} ${files === 1 ? "file" : "files"}`;

@@ -79,9 +79,9 @@ const VARYING = [
   /\b[A-Z][a-z]{2} +\d+ \d\d:\d\d\b/g,
   /(?<=packs\/)[0-9a-f]{2}\b|(?<=damaged\/)\d+|(?<=pid )\d+/g,
   /\b[0-9a-f]{16}\b|\bage1\w+/g,
-  /\b[\d.]+ (ms|s|min|.?B\/s)\b/g,
+  /\b[\d.]+ (ms|s|min|(.i|M)?B\/s)\b/g,
   // A pack has times in it, whose length varies.
-  /(?<=\bpacks? .*|a round of )\b[\d.]+ [KM]B\b/g,
+  /(?<=\bpacks? .*|a round of )\b[\d.]+ [KM]iB\b/g,
 ];
 
 function masked(text: string, varies?: RegExp): string {

@@ -14,7 +14,7 @@ Deno.test("count line: blocks and rate, a few times a second, and it can be take
   assert.deepEqual(lines, [], "nothing to take away");
   for (now = 100; now <= 1000; now += 100) line.show(now);
   assert.equal(lines.length, 5);
-  assert.equal(lines.at(-1), "\r\x1b[Kdumped 900 blocks (56.25 MB), 62.50 MB/s");
+  assert.equal(lines.at(-1), "\r\x1b[Kdumped 900 blocks (56.25 MiB), 62.50 MiB/s");
   line.clear();
   assert.equal(lines.at(-1), "\r\x1b[K");
 });
@@ -25,7 +25,7 @@ Deno.test("count line: bytes of what is known before", () => {
   const line = new CountLine("staged", true, () => now, (text) => lines.push(text));
   now = 500;
   line.showBytes(2 ** 30, 2 ** 32);
-  assert.deepEqual(lines, ["\r\x1b[Kstaged 1.00 GB of 4.00 GB, 2.00 GB/s"]);
+  assert.deepEqual(lines, ["\r\x1b[Kstaged 1.00 GiB of 4.00 GiB, 2.00 GiB/s"]);
 });
 
 Deno.test("count line: nothing where standard error is no terminal", () => {

@@ -8,7 +8,7 @@ import {
   parseTimespec,
   parseU64,
 } from "../../../cli/terminal/parse.ts";
-import { formatSize } from "../../../cli/terminal/sizes.ts";
+import { formatSize, referenceSize } from "../../../cli/terminal/sizes.ts";
 import { EINVAL, ERANGE } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 
@@ -98,6 +98,7 @@ Deno.test("sizes for people", () => {
       [2 ** 60, "1.00EB"],
       [2n ** 64n, "16.00EB"],
     ] as const
-  ) assert.equal(formatSize(bytes), text);
-  assert.equal(formatSize(256 * 2 ** 20, " "), "256.00 MB");
+  ) assert.equal(referenceSize(bytes), text);
+  assert.equal(referenceSize(256 * 2 ** 20, " "), "256.00 MB");
+  assert.deepEqual([0, 1024, 71630848].map(formatSize), ["0.00 B", "1.00 KiB", "68.31 MiB"]);
 });

@@ -18,10 +18,10 @@ const textsOf = (selector: string) => page.locator(selector).allTextContents();
 const tile = (name: string) => page.locator("#treemap .slice", { hasText: name });
 
 assert.deepEqual(await textsOf("#summary dd"), [
-  "22.00 MB 7 files",
-  "14.00 MB 64%, 6 files",
-  "8.00 MB 36%, 1 file",
-  "2.00 MB 9%, 1 file",
+  "22.00 MiB 7 files",
+  "14.00 MiB 64%, 6 files",
+  "8.00 MiB 36%, 1 file",
+  "2.00 MiB 9%, 1 file",
   (await textsOf("#summary dd"))[4],
 ]);
 const labels = await textsOf("#treemap .slicetext tspan.line");

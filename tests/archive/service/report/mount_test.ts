@@ -18,7 +18,7 @@ adminTest(
   pack=$(grep -rl marked nas/packs); spoil $pack $(grep -abm1 ^marked $pack | cut -d: -f1)
   refused "^error: target nas: $MNT/<!--<script>/f: packs/.* wrong checksum" archive rehearse
   archive status >status || true
-  has "$(<status)" 'rehearsal .*: failed, 4 files .*rehearsal .*: passed, 5 files \(20.00 MB\) read, drawn from its catalog'
+  has "$(<status)" 'rehearsal .*: failed, 4 files .*rehearsal .*: passed, 5 files \(20.00 MiB\) read, drawn from its catalog'
   has "$(archive status --json)" '"failures":\[\{"path":"[^"]*<script>/f".*"id":"rehearsal_failed"'
   refused "unknown target 'nass'" archive rehearse nass
   refused "files: '0' is not a number" archive rehearse --files 0

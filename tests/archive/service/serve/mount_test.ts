@@ -48,7 +48,7 @@ adminTest(
   refused 'request' archive release "$MNT/lab/a b"
   gfal-evict $url/lab/a%20b; archive release "$MNT/lab/a b"
   has "$(gfal-bringonline --polling-timeout 60 $url/closed/secret 2>&1)" 'FAILED.*Permission denied'
-  fails 1 '/lab/a b: offline, 2.86 MB, copied' remote status /
+  fails 1 '/lab/a b: offline, 2.86 MiB, copied' remote status /
   fails 1 'error: /closed: Permission denied' remote status /
   has "$(remote stage -r lab)" '^staged 1 file .* 2 already online'
   is "$(online_blocks $MNT/closed/secret)" 0

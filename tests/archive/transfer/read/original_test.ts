@@ -47,7 +47,7 @@ adminTest(
   mv one/packs lost-one; mkdir one/packs; mv two/packs lost-two; mkdir two/packs
   archive verify $MNT/new >/dev/null 2>&1 && false
   refused 'big: lost' user compare original $MNT/new/sub/big
-  has "$(user status $MNT/new/sub/big)" 'offline, 2.86 MB, lost.*one \(bad\), two \(bad\)'
+  has "$(user status $MNT/new/sub/big)" 'offline, 2.86 MiB, lost.*one \(bad\), two \(bad\)'
   stop_agent; down
 `,
 );

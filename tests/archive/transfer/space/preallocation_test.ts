@@ -179,18 +179,18 @@ adminTest(
   archive init; install -d -o 1234 $MNT/own
   quota() { scoutfs archive -c $TOML quota "$@"; }
   as_user touch $MNT/own/f; as_user fallocate -n -l 20M $MNT/own/f
-  has "$(quota set --user 1234 --bytes 1M)" '0.00 B +1.00 MB +1 +-  full: no writing; 20.00 MB allocated'
+  has "$(quota set --user 1234 --bytes 1M)" '0.00 B +1.00 MiB +1 +-  full: no writing; 20.00 MiB allocated'
   refused 'quota exceeded' as_user fallocate -n -l 30M $MNT/own/f
   head -c 2M original >$MNT/open; chown 1234 $MNT/open; exec 3<$MNT/open; rm $MNT/open
-  has "$(archive du $MNT)" '20.00 MB  [^ ]*/own.* 2.00 MB  .open files without a name.* 22.00 MB  total'
+  has "$(archive du $MNT)" '20.00 MiB  [^ ]*/own.* 2.00 MiB  .open files without a name.* 22.00 MiB  total'
   has "$(archive status --space --json)" '"kind":"unlinked","files":1,"bytes":2097152,"owners":..[^}]*"uid":1234'
-  exec 3<&-; eventually '[[ $(quota) = *"20.00 MB allocated"* ]]'
+  exec 3<&-; eventually '[[ $(quota) = *"20.00 MiB allocated"* ]]'
 
   yes abcdefg | head -c 44M >film || true; cp film $MNT/film; archive release --wait $MNT/film
   fallocate -l 60M $MNT/scratch; fallocate -l 40M $MNT/hollow; sync $MNT
-  has "$(archive status || true)" 'held by +100.00 MB  preallocated within files: root 100.00 MB.* 20.00 MB  preallocated behind ends: '
+  has "$(archive status || true)" 'held by +100.00 MiB  preallocated within files: root 100.00 MiB.* 20.00 MiB  preallocated behind ends: '
   archive run --once; has "$(archive du $MNT/own)" ' 0.00 B  total'
-  has "$(archive du $MNT)" ' 60.00 MB  total'; fallocate -l 100M $MNT/scratch
+  has "$(archive du $MNT)" ' 60.00 MiB  total'; fallocate -l 100M $MNT/scratch
   start_agent; cmp -n 40M $MNT/hollow /dev/zero
   { cp original $MNT/new; mv $MNT/new $MNT/film; cmp film; } <$MNT/film; stop_agent
   down; scoutfs fsck -n $META $DATA

@@ -60,7 +60,7 @@ adminTest(
   quota() { scoutfs archive -c $TOML quota "$@"; }
   install -d -o 1234 $MNT/own $MNT/project; scoutfs set-attr-x -p 5 $MNT/project
   as_user cp original $MNT/project/f; archive release --wait $MNT/project/f
-  has "$(quota set --user 1234 --bytes 1G --files 3)" 'user 1234 +2.86 MB +1.00 GB +1 +3$'
+  has "$(quota set --user 1234 --bytes 1G --files 3)" 'user 1234 +2.86 MiB +1.00 GiB +1 +3$'
   has "$(quota set --project 5 --bytes 2M)" 'full: no writing'
   refused 'quota exceeded' as_user cp original $MNT/project/g
   as_user cp original $MNT/own/f; archive run --once
@@ -95,7 +95,7 @@ adminTest(
   is "$(stat -c %i $MNT/lab/big)" $ino; is "$(online_blocks $MNT/lab/big)" 0
   refused 'cross-device' as_user ln $MNT/own/twin $MNT/lab/twin
   as_user ln $MNT/lab/linked $MNT/lab/d/twin
-  has "$(archive quota set --project 5 --bytes 2M)" '2.86 MB .* 5 .*full: no writing'
+  has "$(archive quota set --project 5 --bytes 2M)" '2.86 MiB .* 5 .*full: no writing'
   refused 'quota exceeded' as_user mv $MNT/own/late $MNT/lab
   as_user mv $MNT/lab/big $MNT/lab/d
   down; scoutfs fsck -n $META $DATA
