@@ -19,6 +19,7 @@ async function firstAnswer(path: string, call: object): Promise<unknown> {
   for await (const answer of answersTo(async () => (await connection(path))!, call, EIO)) {
     return answer;
   }
+  assert.fail("no answer");
 }
 
 Deno.test("both names take both kinds of call, and a hundred long calls all wait for their turn", async () => {

@@ -91,16 +91,18 @@ adminTest(
   for command in top log 'pin --list'; do refused 'only root' user $command; done
   refused 'only root' user report -o home/report.html
 
-  # More questions than the agent answers at once wait for their turn.
+  # More questions than the agent answers at once wait for their turn, but not for unread answers.
+  mkdir -m755 $MNT/many; (cd $MNT/many; seq -f %0200g 3000 | xargs touch)
   python3 -c 'if True:
     import os, socket, sys
     place = os.open(sys.argv[1], os.O_PATH); os.setgroups([]); os.setegid(1234); os.seteuid(1234)
     def ask(question):
       peer = socket.socket(socket.AF_UNIX); peer.connect("/proc/self/fd/%d" % place)
       peer.sendall(question.encode() + b"\n"); return peer.makefile()
+    unread = [ask("{\"kind\":\"find\",\"path\":\"many\",\"filter\":{}}") for _ in range(2)]
     walks = [ask("{\"kind\":\"du\",\"path\":\"\",\"by\":\"dir\"}") for _ in range(3)]
     lookups = [ask("{\"kind\":\"quota\",\"path\":\"\"}") for _ in range(3)]
-    for answer in lookups + walks: assert "asOf" in answer.readlines()[-1]
+    for answer in lookups + walks + unread: assert "asOf" in answer.readlines()[-1]
   ' $SCOUTFS_RUNTIME_DIR/questions/*.socket
 
   # The directories above the mount count too, also for one who speaks to the socket herself.
