@@ -84,7 +84,7 @@ function watchSpool({ spool }: ArchiveEnv, failing = 0) {
 async function assertAllGetCopies(y: Yard): Promise<void> {
   for (const { drafts } of Object.values(y.places)) assert.equal(drafts.size, 0);
   assert.deepEqual(await copy(y.env()), []);
-  assert.deepEqual(await y.textsAt(), CONTENTS);
+  assert.deepEqual(await y.textsInPacks(), CONTENTS);
 }
 
 Deno.test("up to four pieces are read at once, and reach the target in the order of their files", async () => {
@@ -159,7 +159,7 @@ Deno.test("only a target without drafts needs the spool", async () => {
   for (const drafts of [["a", "b"], ["a"]]) {
     const y = await begin({ names: ["a", "b"], drafts }), env = y.env(), bytes = watchSpool(env);
     assert.deepEqual([await copy(env), bytes.most > 0], [[], drafts.length === 1]);
-    for (const name of ["a", "b"]) assert.deepEqual(await y.textsAt(undefined, [name]), CONTENTS);
+    for (const name of ["a", "b"]) assert.deepEqual(await y.textsInPacks([name]), CONTENTS);
   }
 });
 
@@ -192,5 +192,5 @@ Deno.test("a target that fills up under a draft does not keep the other from its
   await copy(env);
   assert.deepEqual([y.keys("packs/"), y.places.a.drafts.size], [[], 0]);
   assert.ok(env.monitor.alerts.has("target a"));
-  assert.deepEqual(await y.textsAt(undefined, ["b"]), CONTENTS);
+  assert.deepEqual(await y.textsInPacks(["b"]), CONTENTS);
 });

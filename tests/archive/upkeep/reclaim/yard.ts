@@ -166,11 +166,20 @@ export class Yard extends Scene {
   }
 
   /** What a new volume gets. */
-  async textsAt(at?: number, targets?: string[]): Promise<Record<string, string>> {
+  textsAt(at?: number, targets?: string[]): Promise<Record<string, string>> {
+    return this.#restoredTexts(at, targets, []);
+  }
+
+  /** What a new volume gets if no restore point was written. The restore must report that lack. */
+  textsInPacks(targets?: string[]): Promise<Record<string, string>> {
+    return this.#restoredTexts(undefined, targets, ["damage"]);
+  }
+
+  async #restoredTexts(at: number | undefined, targets: string[] | undefined, problems: string[]) {
     const { disk, places } = this, all = { ...places };
     for (const name of Object.keys(all)) if (targets?.includes(name) === false) delete places[name];
     this.lose();
-    assert.deepEqual(await this.restore({ all: true, at }), []);
+    assert.deepEqual(await this.restore({ all: true, at }), problems);
     const texts = await this.texts();
     this.disk = disk;
     Object.assign(places, all);
