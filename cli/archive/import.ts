@@ -9,6 +9,7 @@ import { parseBytes } from "../../archive/base/policy/units.ts";
 import { listLocal, listPipe } from "../../archive/stored/sources/open.ts";
 import type { IdLookup } from "../../archive/stored/sources/tar_entries.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
+import { Imports } from "../../archive/stored/state/imports.ts";
 import { jsonText } from "../../format/text.ts";
 import { openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
@@ -123,9 +124,11 @@ async function forget(report: Report, sources: readonly string[], dryRun: boolea
   await using env = await envOf(report);
   const archive = await openArchive(env);
   for (const given of sources) {
-    const source = isUrl(given) || given === "-"
-      ? unescape(given).replace(/\/+$/, "")
-      : realPath(resolve(given));
+    const isPath = !isUrl(given) && given !== "-";
+    let source = isPath ? resolve(given) : unescape(given).replace(/\/+$/, "");
+    // Resolve links only if needed. The source's server may be gone, and the call would then hang.
+    const isKnown = (await new Imports(archive).all()).some(({ scope }) => scope === source);
+    if (isPath && !isKnown) source = realPath(source);
     await report.attempt(async () => {
       await forgetImports(archive, source, dryRun);
       report.result(
