@@ -3,12 +3,13 @@
  * only by the path that it had when it was copied. Without a restore point, a recovery could
  * therefore give one path to two files, and restore only one of them.
  *
- * Invariant: a path counts as recorded only if each of its names does, on every catalog target.
+ * Invariant: a path counts as recorded only if each of its names does, on every catalog target,
+ * and only if those targets still have their newest restore points.
  */
 
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
-import { restorableSeqs } from "../../stored/points/restorable.ts";
+import { doubtAboutPoints, restorableSeqs } from "../../stored/points/restorable.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { millisecondsOf } from "../../stored/state/inodes.ts";
 import type { History, Point } from "../../transfer/history/history.ts";
@@ -32,6 +33,7 @@ export class RecordedNames implements Disposable {
   readonly #opened = new DisposableStack();
   /** The results of `#hasName`, by the inode numbers of the directory and of its entry. */
   readonly #known = new Map<string, boolean>();
+  #doubt: Promise<string | null> | undefined;
   #past: Promise<{ history: History; point: Point | undefined }> | undefined;
 
   static async of(archive: Archive, viewer: Viewer): Promise<RecordedNames> {
@@ -61,7 +63,7 @@ export class RecordedNames implements Disposable {
       if (!this.#known.has(key)) this.#known.set(key, await this.#hasName(line[i - 1], line[i]));
       if (!this.#known.get(key)) return `no restore point on ${target} has it yet`;
     }
-    return null;
+    return await (this.#doubt ??= doubtAboutPoints(this.archive));
   }
 
   async #hasName(dir: InodeInfo, entry: InodeInfo): Promise<boolean> {

@@ -67,6 +67,19 @@ export class Chain {
     return tip?.era === await home.get("era") ? tip.id : null;
   }
 
+  /**
+   * Reads the head of the tip that the volume has noted for the target, and changes nothing. Throws
+   * if the target cannot be read, or no longer has that head.
+   */
+  static async requireTip(archive: Archive, name: string): Promise<void> {
+    const key = `chain.${await archive.home.get(`target.${name}`)}` as const;
+    const read = async () =>
+      await new Chain(archive, archive.targets.get(name)!, key, await archive.home.get(key))
+        .#heads().next();
+    // Try twice, since a concurrent merge may have removed what the first try was reading.
+    await read().catch((e) => isLost(e) ? read() : Promise.reject(e));
+  }
+
   /** Returns the inodes that are listed in the chain's last full scan or in any later point. */
   async inodes(): Promise<InodeSet> {
     const inodes = new InodeSet();

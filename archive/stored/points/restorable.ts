@@ -15,6 +15,7 @@ import { POINTS } from "../catalog/documents.ts";
 import { BASES, readHead } from "../catalog/point_list.ts";
 import type { Archive } from "../state/home.ts";
 import { Imports } from "../state/imports.ts";
+import { Chain } from "./chain.ts";
 
 export interface Restorable {
   /**
@@ -71,6 +72,22 @@ export async function restorableSeqs(archive: Archive): Promise<Map<string, numb
     );
   }
   return seqs;
+}
+
+/**
+ * Asks each catalog target other than a tape for its newest restore point. Returns why one of them
+ * cannot show that point, or null. `restorableSeqs` relies on the volume's notes for these targets.
+ */
+export async function doubtAboutPoints(archive: Archive): Promise<string | null> {
+  const tapes = catalogTapes(archive).map(({ name }) => name);
+  const names = archive.policy.catalog.targets.filter((name) => !tapes.includes(name));
+  const doubts = await Promise.all(names.map((name) =>
+    Chain.requireTip(archive, name).then(
+      () => null,
+      (e) => `its restore point on ${name} cannot be read: ${unreadable(e).message}`,
+    )
+  ));
+  return doubts.find((doubt) => doubt !== null) ?? null;
 }
 
 /**

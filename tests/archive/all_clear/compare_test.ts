@@ -178,6 +178,11 @@ allClear<Case>("compare: equal", cardTest, {
     },
   },
   undone: {
+    "a target loses its restore points": refusedAfter((_, { places: { b } }) => {
+      for (const key of [...b.objects.keys()]) {
+        if (key.startsWith("catalog/")) b.objects.delete(key);
+      }
+    }, /^one unsafe: its restore point on b cannot be read/),
     "a target goes back to before the copy": refusedAfter(
       (_, { places: { b } }) => b.objects.delete(b.packs()[0]),
       /^one unsafe: .*\bb\b.*bad/,
