@@ -85,6 +85,11 @@ export interface ImportRecord extends Pick<SourceListing, "name" | "scope" | "ad
   readonly account?: ImportBalance | undefined;
   /** Hashes of the targets' labels that the last run found in the source (import/labels.ts). */
   readonly labels?: readonly string[] | undefined;
+  /**
+   * Set while a list of checksums has left files unconfirmed, because its run had problems or was
+   * interrupted, or because such a file was replaced. Each run without a list then has a problem.
+   */
+  readonly awaitsList?: true | undefined;
 }
 
 const FOLDER = "imports", RECORD = `${PREFIX}import`;

@@ -115,6 +115,8 @@ export class ImportContext {
    * the count in `Imports.made`, minus the number that it has removed.
    */
   readonly account = { uncompared: 0, made: 0, notChecked: new Set<NotChecked>() };
+  /** True if this run has replaced a file before it had matched its listed checksum. */
+  hasReplacedUnconfirmed = false;
   readonly counts: ImportCounts = {
     imported: 0,
     bytes: 0,

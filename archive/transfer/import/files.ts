@@ -428,6 +428,7 @@ export class Files {
     isFurther: boolean,
   ): Promise<WantedFile | null> {
     const { context } = this;
+    context.hasReplacedUnconfirmed ||= originOf(found)?.checksums !== undefined;
     // A stream may break off, so keep the old file until the new data is written.
     if (!isFurther && file.data && file.origin && context.stagingDir) {
       return { ...file, predecessor: found, replaces: found };

@@ -359,7 +359,10 @@ export async function importTree(
   const isExcluded = await exclusionsOf(request.excludes);
   const importer: Importer = new Importer(context, tables, request, sampler, isExcluded);
   await importer.lists.begin();
-  const record = { nr, name, scope, address, to, ended: null, problems: 0, holds: earlier?.holds };
+  const record = {
+    ...{ nr, name, scope, address, to, ended: null, problems: 0, holds: earlier?.holds },
+    awaitsList: importer.lists.isEmpty ? earlier?.awaitsList : true as const,
+  };
   if (!dryRun) await imports.put(record);
   await context.stagingDir?.sweep();
   if (!dryRun) await archive.volume.sync();
@@ -370,6 +373,7 @@ export async function importTree(
     if (!dryRun && !record.holds) await imports.put({ ...record, holds: await sampler.holdings() });
   });
   const labels = await importer.labels.hashes(), counted = await importer.account();
+  const awaitsList = importer.lists.settle(earlier?.awaitsList ?? false) || undefined;
   if (dryRun) return context.counts;
   // Commit the files before reading the time for `ended`, so that any later restore point has them.
   await archive.volume.sync();
@@ -391,7 +395,7 @@ export async function importTree(
     ...counted,
     ...isStored && left === made ? { made: 0, stored: made } : { made },
   };
-  await imports.put({ ...record, ended, checked, problems, holds, account, labels });
+  await imports.put({ ...record, ended, checked, problems, holds, account, labels, awaitsList });
   return context.counts;
 }
 

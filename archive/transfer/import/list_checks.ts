@@ -79,6 +79,22 @@ export class ListChecks {
     }
   }
 
+  /**
+   * Returns the new value of the record's `awaitsList`, and reports a problem if this run lacks the
+   * awaited list. Call it when the run has reported all its other problems.
+   */
+  settle(wasAwaited: boolean): boolean {
+    const { context } = this;
+    if (!this.isEmpty) return context.counts.problems > 0;
+    if (context.dropsChecksums || !wasAwaited && !context.hasReplacedUnconfirmed) return false;
+    if (context.counts.problems === 0) {
+      const what =
+        `${this.request.listing.name}: some files have not matched its list of checksums`;
+      context.problem(null, `${what}: repeat the import with the list, or with --drop-checksums`);
+    }
+    return true;
+  }
+
   #checkEntry(path: string, isRegular: boolean, checksums: OriginChecksums | undefined): void {
     const { context, request: { listing, to } } = this;
     if (this.#table.declaresUncheckedBag(path)) {

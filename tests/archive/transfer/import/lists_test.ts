@@ -46,6 +46,29 @@ Deno.test("a list of paths gives the same paths in any encoding, line end and sp
   for (const [script, why] of Object.entries(refused)) await assert.rejects(listed(script), why);
 });
 
+const DAMAGE = {
+  "is emptied": [": >src/a", ""],
+  "is missing": ["rm src/a", ""],
+  "rots, and then gets another mode": ["echo evil >src/a", "chmod 400 src/a"],
+  "rots, and is then touched": ["echo evil >src/a", "touch -d 2020-01-01 src/a"],
+};
+for (const [what, [before, after]] of Object.entries(DAMAGE)) {
+  Deno.test(`repeats without the list do not forget a listed file that ${what}`, async () => {
+    using rig = await ImportRig.begin();
+    rig.sh(`mkdir src; echo good | tee src/a >src/b; (cd src; sha256sum a b) >sums; ${before}`);
+    await rig.import("src", { lists: ["sums"] });
+    await rig.copy();
+    rig.sh(after);
+    for (let repeat = 0; repeat < 2; repeat++) {
+      assert.match(`${await rig.import()}`, /repeat the import with the list/);
+      await rig.copy();
+    }
+    rig.sh("rm -f src/a; echo good >src/a");
+    assert.deepEqual([await rig.import("src", { lists: ["sums"] })], [[]]);
+    assert.deepEqual(await rig.import(), []);
+  });
+}
+
 Deno.test("lists of b2sum, hashdeep, PowerShell and `-z` check their files", async () => {
   using rig = await ImportRig.begin();
   rig.sh(
