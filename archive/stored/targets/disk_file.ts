@@ -11,11 +11,12 @@
  * them have returned. The exception is `dropCache`, which `close` does not wait for.
  */
 
+import { openSync } from "node:fs";
 import { constants, open } from "node:fs/promises";
 import { EIO, errnoNumber, strerror } from "../../../format/errno.ts";
 import { O_DIRECT } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { addressOf, errno, F_SETFL, libc, sysError } from "../../../fs/sys/libc.ts";
+import { addressOf, errno, F_SETFL, libc, O_CLOEXEC, sysError } from "../../../fs/sys/libc.ts";
 import { PAGE } from "../../../fs/sys/memory.ts";
 
 const REQUEST = { parameters: ["buffer"], result: "i32" } as const;
@@ -29,6 +30,7 @@ const { symbols: c } = Deno.dlopen("librt.so.1", {
   aio_suspend: { parameters: ["buffer", "i32", "pointer"], result: "i32", nonblocking: true },
   posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32", nonblocking: true },
   ftruncate: { parameters: ["i32", "i64"], result: "i32", nonblocking: true },
+  dup3: { parameters: ["i32", "i32", "i32"], result: "i32", nonblocking: true },
   close: { parameters: ["i32"], result: "i32", nonblocking: true },
 });
 
@@ -65,6 +67,8 @@ async function completion(request: Uint8Array<ArrayBuffer>): Promise<number> {
   return c.aio_return(request);
 }
 
+let nullFd: number | undefined;
+
 export class DiskFile implements Disposable {
   readonly #calls = new Map<Promise<number>, Uint8Array | undefined>();
   #isDirect = false;
@@ -76,6 +80,9 @@ export class DiskFile implements Disposable {
     await using handle = await open(path, flags, 0o600);
     const fd = libc.fcntl(handle.fd, F_DUPFD_CLOEXEC, 0);
     if (fd < 0) throw sysError(path);
+    // The runtime closes its descriptor on the main thread, and closing can wait for the server. So
+    // make that descriptor one of /dev/null first, in another thread.
+    await c.dup3(nullFd ??= openSync("/dev/null", "r"), handle.fd, O_CLOEXEC);
     return new DiskFile(fd);
   }
 
