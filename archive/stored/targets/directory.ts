@@ -45,7 +45,7 @@ import { rethrowIfFatal, TargetError } from "../../base/errors.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import { type CallBytes, DirectoryDraft, type IncomingFile } from "./directory_draft.ts";
 import { PackFolders } from "./directory_folders.ts";
-import { watchedDirectory } from "./directory_liveness.ts";
+import { type WatchedDirectory, watchedDirectory } from "./directory_liveness.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { checkedKey, isKey } from "../../base/keys.ts";
 import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_names.ts";
@@ -212,8 +212,10 @@ export class DirectoryTarget implements RemovableTarget {
     isLoss: (e) => e instanceof CallError && OF_LOST_BYTES.includes(e.callErrno),
   });
   readonly #folders = new PackFolders();
-  readonly liveness: Liveness;
-  readonly #threads: Slots;
+  readonly #watched: WatchedDirectory;
+  readonly #threadCount: number;
+  /** Each mount of the directory has its own threads, since those of a detached mount are lost. */
+  readonly #threads = new WeakMap<Liveness, Slots>();
   readonly #deadlineMs: number;
   readonly #stopListening: () => void;
   #sweptAt = 0;
@@ -224,11 +226,14 @@ export class DirectoryTarget implements RemovableTarget {
     { directories = 1, deadlineMs = 60_000, onLateProbe = () => {} }: DirectoryOptions = {},
   ) {
     this.#deadlineMs = deadlineMs;
-    this.#threads = new Slots(Math.max(1, Math.floor(SHARED_THREADS / directories) - 1));
-    const { liveness, listeners } = watchedDirectory(root, deadlineMs);
-    this.liveness = liveness;
+    this.#threadCount = Math.max(1, Math.floor(SHARED_THREADS / directories) - 1);
+    const { listeners } = this.#watched = watchedDirectory(root, deadlineMs);
     listeners.add(onLateProbe);
     this.#stopListening = () => listeners.delete(onLateProbe);
+  }
+
+  get liveness(): Liveness {
+    return this.#watched.liveness;
   }
 
   async prepare(): Promise<void> {
@@ -500,7 +505,7 @@ export class DirectoryTarget implements RemovableTarget {
   ): Promise<T> {
     let givenUp: SilenceError | null = null;
     // A call that is given up while it waits for a thread must not run later.
-    const run = () => this.#threads.run(() => givenUp ? Promise.reject(givenUp) : call(path));
+    const run = () => this.#inThread(() => givenUp ? Promise.reject(givenUp) : call(path));
     return this.liveness.call(run, {
       deadlineMs: this.#deadlineMs * (1 + Math.floor(slowestMs(unsynced) / this.#deadlineMs)),
       graceMs: Math.min(slowestMs(moved + unsynced), MOST_GRACE_MS),
@@ -516,7 +521,13 @@ export class DirectoryTarget implements RemovableTarget {
 
   /** Closes a file in the background. That takes a thread, since it can wait for the server. */
   #close(file: DiskFile): void {
-    void this.#threads.run(() => file.close());
+    void this.#inThread(() => file.close());
+  }
+
+  #inThread<T>(work: () => Promise<T>): Promise<T> {
+    const { liveness } = this;
+    if (!this.#threads.has(liveness)) this.#threads.set(liveness, new Slots(this.#threadCount));
+    return this.#threads.get(liveness)!.run(work);
   }
 
   #takePair(): Uint8Array[] {

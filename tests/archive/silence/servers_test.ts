@@ -149,6 +149,20 @@ testUnless(
   },
 );
 
+testUnless(whyNoMounts(), "a directory works again once its hung mount is detached", async () => {
+  using dir = temporary(), target = new DirectoryTarget("a", dir.path, { deadlineMs: 1000 });
+  await target.prepare();
+  await using _ = await hanging(dir.path);
+  const calls = Array.from({ length: 25 }, (_, i) => target.sizeOf(`k${i}`));
+  await Promise.all(calls.map((call) => assert.rejects(call, /no reply/)));
+  await setTimeout(1100);
+  await assert.rejects(target.sizeOf("k"), /no reply/);
+  new Deno.Command("umount", { args: ["-lc", dir.path] }).outputSync();
+  await setTimeout(1100);
+  await target.store("a", sourceOf(new Uint8Array(9)));
+  assert.equal(await target.sizeOf("a"), 9);
+});
+
 Deno.test("a drive that dies in a read costs that command's timeout, and the other drive goes on", async () => {
   await using site = await TapeSite.begin({ drives: 2 });
   site.library.startTimer = site.startTimer;
