@@ -10,11 +10,16 @@ import { listLocal, listPipe } from "../../archive/stored/sources/open.ts";
 import type { IdLookup } from "../../archive/stored/sources/tar_entries.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { Imports } from "../../archive/stored/state/imports.ts";
+import { identityOf } from "../../archive/host/compare/identity.ts";
+import { EINVAL } from "../../format/errno.ts";
+import { O_PATH } from "../../format/linux.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { openFile } from "../../fs/live/file.ts";
 import { jsonText } from "../../format/text.ts";
 import { openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { UsageError } from "../terminal/command.ts";
-import { physical } from "../../archive/host/client/ask.ts";
+import { mountOf, physical } from "../../archive/host/client/ask.ts";
 import { envOf, type HostEnv } from "../../archive/host/env.ts";
 import { listAt } from "./path_list.ts";
 import { shownPath, volumePath } from "../../archive/host/paths.ts";
@@ -139,6 +144,22 @@ async function forget(report: Report, sources: readonly string[], dryRun: boolea
   }
 }
 
+/**
+ * Throws if the directory `source` is `destination` itself, seen through a share or another mount.
+ * All its files would count as imported, and removing the source would then remove them.
+ */
+async function refuseOwnView(source: string, destination: string): Promise<void> {
+  if (!exists(destination)) return;
+  const [theirs, ours] = await Promise.all([source, destination].map(async (path) => {
+    await using dir = await openFile(path, { flags: O_PATH, blocking: true });
+    return await dir.stat();
+  }));
+  // Also compare the ctime. An import copies the mtime, and many filesystems' roots have inode 1.
+  const isSame = identityOf(mountOf(physical(source)).type, theirs, ours) === "same" &&
+    theirs.ctime.sec === ours.ctime.sec;
+  if (isSame) throw new FsError(EINVAL, `${source}: it shows ${destination} of this very volume`);
+}
+
 export async function importSources(
   report: Report,
   paths: readonly string[],
@@ -154,6 +175,7 @@ export async function importSources(
   const lists = options.checksums?.map((path) => listAt("--checksums", path, realPath(path))) ?? [];
   report.showProgress();
   const listing = held.use(await listingOf(env, sources, to, options));
+  if (listing.kind === "tree" && !isUrl(sources[0])) await refuseOwnView(sources[0], given);
   const tell = (event: ImportEvent) => {
     const { kind, message } = event, path = event.path === null ? null : shownPath(env, event.path);
     const lines = kind in VERBS ? [`would ${VERBS[kind]} ${path}`] : [];

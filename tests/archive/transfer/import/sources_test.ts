@@ -21,7 +21,11 @@ adminTest(
   tar -cz -C old/d . | archive import - $MNT/stream
   diff -r old/d $MNT/stream; is $(stat -c %h $MNT/stream/g4) 2
   fails 64 'does not tell' archive import --delete - $MNT/stream </dev/null
-  umount old lower
+  umount old
+  # A view of the volume is no source for the very directory that it shows.
+  mkdir view; mount -t tmpfs none view; mkdir view/empty; mount -t overlay -o lowerdir=$MNT/real:view/empty,xino=on none old
+  fails 1 'of this very volume' archive import old/in $MNT/real/in
+  umount old lower view
   down
 `,
 );
