@@ -42,6 +42,7 @@ To try a volume and its archive, run this as root in an empty directory:
     scoutfs archive init -c try.toml --mount mnt --directory copies --spool spool
     seq 100000 >original && cp original mnt/file
     scoutfs archive release -c try.toml --wait mnt/file   # copy it, free its space
+    scoutfs archive run -c try.toml --once                # write a restore point
     scoutfs archive compare -c try.toml original mnt/file # check the original
     rm mnt/file
     scoutfs archive restore -c try.toml mnt/file          # undelete it

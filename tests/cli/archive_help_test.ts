@@ -27,7 +27,10 @@ procedureTest(
   has "$(scoutfs archive --help)" '^Usage: scoutfs archive .*Every day:.  status .*  restore .*For all users'
   has "$(scoutfs help archive tape label --target)" '^Usage: scoutfs archive tape label '
   project; mkdir /media/card /mnt/past; cp -a $MNT/project /media/card
-  ${examples("init", "copy", "compare", "release", "run", "status")}
+  ${examples("init", "copy")}
+  fails 1 'no restore point' ${examples("compare")}
+  scoutfs archive run --once
+  ${examples("compare", "release", "run", "status")}
   is "$(${examples("find")})" $MNT/project/results.csv
   rm $MNT/project/report
   ${examples("versions", "restore", "stage")}

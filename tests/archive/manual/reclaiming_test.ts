@@ -25,7 +25,7 @@ procedureTest(
   ${shown("changing-the-configuration#empty-a-target/2")}
   test $(bytes old) = 0
   archive status | tee status; grep 'copies *1 pack.*last read' status
-  rm -r /srv/old $MNT/kept
+  targets new; rm -r /srv/old $MNT/kept
   archive restore $MNT/kept; archive stage $MNT/kept; cmp kept $MNT/kept
   down; scoutfs fsck -n $META $DATA
 `,
