@@ -365,13 +365,12 @@ export class ClientConnection implements ServerLink {
   }
 
   /**
-   * Closes the gate if a server has reclaimed this mount. Throws DeviceError if not even the super
-   * block can be read. Damage to the tree of mounted clients is left for the server to report.
+   * Closes the gate if a server has reclaimed this mount. Throws DeviceError if a read fails.
+   * Damage to the tree of mounted clients is left for the server to report.
    */
   #endIfReclaimed(): void {
     if (this.#serverTerm === 0 || this.#farewell !== null) return;
-    this.#blocks.readSuper();
-    if (!this.#ownItemGone()) return;
+    if (!this.#ownItemGone({ throwsDeviceErrors: true })) return;
     this.#env.gate.close();
     this.#env.onFenced?.();
   }
@@ -560,11 +559,12 @@ export class ClientConnection implements ServerLink {
   /**
    * Whether this mount's mounted-client item has been deleted. False if the tree cannot be read.
    */
-  #ownItemGone(): boolean {
+  #ownItemGone({ throwsDeviceErrors = false } = {}): boolean {
     try {
       return !this.#mounted.has(this.#env.rid);
     } catch (e) {
       if (!(e instanceof FsError || e instanceof FormatError)) throw e;
+      if (throwsDeviceErrors && e instanceof DeviceError) throw e;
       this.#sayOnce(`cannot read the mounted clients: ${e.message}`);
       return false;
     }

@@ -1,8 +1,10 @@
 /** Mounts that are reported as fenced, although their processes still run. */
 
 import assert from "node:assert/strict";
-import { QUORUM_EVENT_FENCE, SM_SIZE } from "../../../format/constants.ts";
+import { LG_SIZE, QUORUM_EVENT_FENCE, SM_SIZE } from "../../../format/constants.ts";
+import { EIO } from "../../../format/errno.ts";
 import { CMD_GET_LOG_TREES } from "../../../format/wire.ts";
+import { UnreadableError } from "../../../fs/io/errors.ts";
 import { SmallBlocks } from "../../../net/quorum/blocks.ts";
 import { type FenceMode, FSID, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
 import { statusOn } from "../../helpers/sim_status.ts";
@@ -53,6 +55,19 @@ for (const role of ROLES) {
     }
   });
 }
+
+Deno.test("a reclaimed mount writes nothing through a path that works only at times", async () => {
+  const { c, victim } = await isolate(1, "client", "cut path");
+  await c.world.until(120_000, () => c.reclaimed.has(victim.rid), "reclaimed");
+  await c.world.run(5_000);
+  assert.throws(() => writeData(victim), /no path/);
+  victim.path.repair();
+  const tree = new SmallBlocks(c.meta, FSID).readSuper().mountedClients.ref.blkno * LG_SIZE;
+  victim.path.checkRead = (device, off, bytes) => {
+    if (off === tree) throw new UnreadableError(device, "no path", EIO, off, bytes);
+  };
+  assert.throws(() => writeData(victim), /no path/);
+});
 
 Deno.test("a fenced leader's server does not finish its commit, even before it is reclaimed", async () => {
   const { c, victim, others } = await isolate(1, "leader", "cut path");
