@@ -297,11 +297,6 @@ export class KernelCache {
     };
   }
 
-  /** Resolves when a waiting READ of pages before `offset` has been answered. Null if there is none. */
-  fillBefore(ino: number, offset: number): Promise<void> | null {
-    return this.#pages.readBefore(ino, offset)?.then(() => this.#notifier.answered()) ?? null;
-  }
-
   /**
    * Records that a WRITE through the page cache has filled the pages that it covers entirely. Call
    * this just before the answer.

@@ -5,8 +5,9 @@
  * A size is in doubt once the mount has lost the file's inode lock, or after a change here that the
  * kernel did not see. The kernel learns the size before an open or a file lock returns, and before
  * another mount's fsync, ftruncate or fallocate does (fs/engine/size_locks.ts). The kernel also
- * learns of growth before a READ or an fstat is answered. A notification raises the size
- * (size_notice.ts). Only a lookup can lower it (size_probes.ts).
+ * learns of growth before a READ or an fstat is answered, and of a smaller size before a READ fills
+ * pages beyond it. A notification raises the size (size_notice.ts). Only a lookup can lower it
+ * (size_probes.ts).
  *
  * Invariants:
  * - A file that is not in doubt has the same size in the kernel as here. For a file in doubt, the
@@ -46,6 +47,8 @@ const TELL_MS = 10,
  * ignores our reply if anything else has happened to the inode meanwhile.
  */
 const MAX_PROBES = 100;
+/** A READ tries less often, because a write that makes the kernel ignore us may wait for its pages. */
+const MAX_PROBES_OF_READ = 5;
 /** After these requests the kernel sets the size of their inode itself. */
 const RESIZING = [abi.WRITE, abi.SETATTR, abi.FALLOCATE, abi.OPEN];
 
@@ -299,6 +302,23 @@ export class KernelSizes {
     return growth !== undefined && growth.size > locksUpTo ? growth.told : undefined;
   }
 
+  /**
+   * Lowers the kernel's size before a READ of pages gets a short answer that ends at `end`. Returns
+   * null if that size cannot be larger. The kernel often ignores that a short answer ends the file,
+   * and then gives programs zeros up to its own size.
+   */
+  beforeShortFill(ino: number, end: number): Promise<void> | null {
+    const mayBeLarger = () => (this.#doubts.get(ino)?.bounds.most ?? 0) > end;
+    if (!mayBeLarger()) return null;
+    const lower = async () => {
+      await this.#lockRoot();
+      for (let probes = 0; probes < MAX_PROBES_OF_READ && mayBeLarger(); probes++) {
+        if (!await this.#lower(ino)) return;
+      }
+    };
+    return lower();
+  }
+
   /** Returns the promise of the notification that is raising the file's size, if there is one. */
   growthOf(ino: number): Promise<void> | undefined {
     return this.#growths.get(ino)?.told;
@@ -333,11 +353,17 @@ export class KernelSizes {
         for (const ino of left) this.probes.warn(ino, "it ignores our replies");
         return left.length < larger.length;
       }
-      // The lookup needs the root directory's lock. Acquire it first, so that a long wait for that
-      // lock is not mistaken for a stuck lookup.
-      await this.#run((op) => findInode(op, this.fs, ROOT_INO, LOCK_READ));
+      await this.#lockRoot();
       await Promise.all(left.map(async (ino) => await this.#lower(ino) || hopeless.add(ino)));
     }
+  }
+
+  /**
+   * Acquires the root directory's lock ahead of a lookup, so that a long wait for that lock is not
+   * mistaken for a stuck lookup.
+   */
+  async #lockRoot(): Promise<void> {
+    await this.#run((op) => findInode(op, this.fs, ROOT_INO, LOCK_READ));
   }
 
   /** Acquires and pins the inode's lock for reading. Returns null when the mount is ending. */
@@ -484,8 +510,13 @@ export class KernelSizes {
     await this.growthOf(ino);
     const probe = await this.probes.start(ino);
     if (probe === null) return null;
+    // The lookup that changes the size then waits for the file's locked pages. Of two lookups, the
+    // other one has nothing to change, and so reports the size at once.
+    const second = this.cache.hasLockedPages(ino) ? await this.probes.start(ino) : null;
     let size: number | null = null;
-    await this.#unlessLocked(ino, probe.size.then((seen) => void (size = seen)));
+    const seen = Promise.race([probe.size, (second ?? probe).size]).then((s) => void (size = s));
+    if (second === null) await this.#unlessLocked(ino, seen);
+    else await waitAtMost(this.fs.clock, MAX_TELL_MS, seen);
     return size;
   }
 

@@ -25,7 +25,6 @@ export interface ByteRange {
 interface Read extends ByteRange {
   /** Called and awaited by each drop that skips this range. */
   readonly onSpared: (() => Promise<void>) | undefined;
-  readonly ended: Promise<void>;
 }
 
 interface Drop extends ByteRange {
@@ -82,21 +81,12 @@ export class PageLocks {
    * just before the request's answer.
    */
   wait(ino: number, offset: number, length: number, onSpared?: () => Promise<void>): () => void {
-    const { promise: ended, resolve } = Promise.withResolvers<void>();
-    const read: Read = { from: offset, to: offset + length, onSpared, ended };
+    const read: Read = { from: offset, to: offset + length, onSpared };
     add(this.#reads, ino, read);
     const stuck = [...this.#drops.get(ino) ?? []].filter((drop) => overlap(drop, read));
     for (const drop of stuck) drop.obstructed();
     if (stuck.length > 0) this.onStuck(ino);
-    return () => {
-      remove(this.#reads, ino, read);
-      resolve();
-    };
-  }
-
-  /** Returns a promise for the end of a wait whose pages lie before `offset`, or null. */
-  readBefore(ino: number, offset: number): Promise<void> | null {
-    return this.#reads.get(ino)?.values().find(({ to }) => to <= offset)?.ended ?? null;
+    return () => remove(this.#reads, ino, read);
   }
 
   /** Drops the pages of `ino` from byte `from` up to `to` that were filled before this call. */

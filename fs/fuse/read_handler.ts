@@ -83,7 +83,7 @@ function readDirectly(context: ServeContext, req: FuseRequest, rq: ReadRequest):
 }
 
 function fillPages(context: ServeContext, req: FuseRequest, rq: ReadRequest): Answer {
-  const { fs, cache, fills } = context, { ino, offset, length } = rq;
+  const { fs, cache, fills, sizes } = context, { ino, offset, length } = rq;
   const range = { from: offset, to: offset + length };
   const memory = () => req.dataBuffer ?? context.takeData(req, length);
   // `fillMode` sets both variables at the moment at which the data is read.
@@ -92,17 +92,24 @@ function fillPages(context: ServeContext, req: FuseRequest, rq: ReadRequest): An
     change = cache.changeOf(ino, range);
     return mode = cache.fillMode(ino);
   };
-  // An empty answer waits for the READs before it. The kernel takes its size from the first short
-  // answer that it gets, and ignores the others. It would then show zeros up to this READ's offset.
-  const obstacle = () => change ?? (req.parts.length === 0 ? cache.fillBefore(ino, offset) : null);
+  // A short answer waits until the kernel knows where the file ends, once for each end found.
+  let toldEnd = Infinity;
+  const obstacle = () => {
+    const end = offset + req.parts.length;
+    if (change !== null || end === range.to || end >= toldEnd) return change;
+    const told = sizes.beforeShortFill(ino, end);
+    toldEnd = end;
+    return told;
+  };
   const first = readExactly(fs, req, rq, memory);
-  if (!(first instanceof Promise) && obstacle() === null) {
+  let earlier = first instanceof Promise ? null : obstacle();
+  if (!(first instanceof Promise) && earlier === null) {
     cache.filledByRead(ino, range, mode);
     return 0;
   }
   const follow = async (): Promise<void> => {
     await first;
-    for (let earlier; (earlier = obstacle()) !== null;) {
+    for (earlier ??= obstacle(); earlier !== null; earlier = obstacle()) {
       await Promise.race([earlier, req.cancel.promise]);
       await kept(req, readExactly(fs, req, rq, memory), memory);
     }

@@ -309,18 +309,13 @@ def a_read_ends_where_another_node_has_cut_the_file():
 
 
 def a_read_ahead_ends_where_another_node_has_cut_the_file():
-    """limits.md allows zeros if the lock is lost during a read, which the writer's close can cause."""
-    wrong = []
     for nr in range(60):
         with open(b / f"f{nr}", "wb") as f:
             f.truncate(8 * MIB)
         reader, data = os.open(a / f"f{nr}", os.O_RDONLY), b"n" * (1 + nr * 33_333)
         (b / f"f{nr}").write_bytes(data)
         found = b"".join(iter(lambda: os.read(reader, 4096 << nr % 4 * 3), b""))
-        assert found.rstrip(b"\0") == data
-        if found != data:
-            wrong.append(f"{len(found)} bytes instead of {len(data)}")
-    assert len(wrong) <= 2, wrong
+        assert found == data, f"{len(found)} bytes instead of {len(data)}"
 
 
 def appends_of_two_nodes_leave_no_zeros():

@@ -87,13 +87,3 @@ Deno.test("pages are dropped around READs that wait for the lock that is being l
     }
   }
 });
-
-Deno.test("a READ can wait for the waiting READs before it, but not for itself or later ones", async () => {
-  const locks = new PageLocks(() => Promise.resolve());
-  const [endFirst] = [0, 1, 2].map((nr) => locks.wait(5, nr * PAGE, PAGE));
-  assert.equal(locks.readBefore(5, 0), null);
-  const earlier = locks.readBefore(5, PAGE) ?? assert.fail("the first READ is not found");
-  endFirst();
-  await earlier;
-  assert.equal(locks.readBefore(5, PAGE), null);
-});
