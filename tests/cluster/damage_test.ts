@@ -30,7 +30,8 @@ hostsTest("damage shows on every node until it is repaired, and loses no archive
   await leader.mount(`quorum_slot_nr=0,noatime,metrics=${metrics}`);
   await client.mount("noatime");
   assert.match(await client.sh("cat d/f200 2>&1; true"), /Input\/output error/);
-  for (const { code, out } of await Promise.all(hosts.map((host) => host.scoutfs("status")))) {
+  for (const host of hosts) {
+    const { code, out } = await host.scoutfs("status");
     assert.match(out, /^ {2}damage: .* metadata block \d+: crc/m);
     assert.match(out, /^ {2}affects: +\/d\/f200$/m);
     assert.match(out, /^critical: metadata is damaged.*: run `scoutfs fsck --online`/m);
