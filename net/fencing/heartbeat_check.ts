@@ -4,24 +4,21 @@
  * list of power controllers was not. The server would then reuse the blocks of a running mount.
  *
  * Invariant: a success is not passed on while we see the member's disk heartbeats. A dead host's
- * heartbeats have stopped long before, so its fencing is not delayed. The agent's word stands for a
- * mount that writes no disk heartbeats, and when our own device is too slow to tell.
+ * heartbeats have stopped long before, so its fencing is not delayed. The agent's word stands only
+ * for a mount that writes no disk heartbeats. While our own rounds fail, the request stays pending.
  */
 
-import type { TimerId, Timers } from "../../fs/io/env.ts";
-import { DISK_HEARTBEAT_MS, type Lapse } from "../quorum/disk_heartbeat.ts";
+import type { Lapse } from "../quorum/disk_heartbeat.ts";
 import type { FenceAgent, FenceRequest } from "./requests.ts";
 import { isRegistering } from "./reservations.ts";
 
 /** A member that has stopped has a lapse after four of our rounds at the latest. */
 const MOST_ROUNDS = 5;
-const MOST_MS = (MOST_ROUNDS + 2) * DISK_HEARTBEAT_MS;
 
 /** A success that waits for the member's disk heartbeats to stop. */
 interface HeldAnswer {
   readonly request: FenceRequest;
   readonly answer: (ok: boolean) => void;
-  readonly timer: TimerId;
   rounds: number;
 }
 
@@ -30,7 +27,7 @@ export class HeartbeatCheck implements FenceAgent {
   #writing = new Set<bigint>();
   readonly #held = new Map<bigint, HeldAnswer>();
 
-  constructor(private readonly timers: Timers, private readonly agent: FenceAgent) {}
+  constructor(private readonly agent: FenceAgent) {}
 
   publish(request: FenceRequest, answer: (ok: boolean) => void): void {
     const { rid } = request;
@@ -39,13 +36,12 @@ export class HeartbeatCheck implements FenceAgent {
       // The disks themselves refuse a mount whose reservation key was removed.
       if (!ok || !this.#writing.has(rid) || isRegistering(rid)) return answer(ok);
       request.why = "it is reported as fenced, but its disk heartbeats have not stopped yet";
-      const timer = this.timers.setTimer(MOST_MS, () => this.#release(rid)?.answer(true));
-      this.#held.set(rid, { request, answer, timer, rounds: 0 });
+      this.#held.set(rid, { request, answer, rounds: 0 });
     });
   }
 
   withdraw(rid: bigint): void {
-    this.#release(rid);
+    this.#held.delete(rid);
     this.agent.withdraw(rid);
   }
 
@@ -55,19 +51,12 @@ export class HeartbeatCheck implements FenceAgent {
     for (const [rid, held] of this.#held) {
       const stillWrites = this.#writing.has(rid);
       if (stillWrites && ++held.rounds < MOST_ROUNDS) continue;
-      this.#release(rid);
+      this.#held.delete(rid);
       if (stillWrites) {
         held.request.why = "it was reported as fenced, but still writes to the metadata device; " +
           "the fence command may have reached another machine";
       }
       held.answer(!stillWrites);
     }
-  }
-
-  #release(rid: bigint): HeldAnswer | undefined {
-    const held = this.#held.get(rid);
-    if (held !== undefined) this.timers.clearTimer(held.timer);
-    this.#held.delete(rid);
-    return held;
   }
 }

@@ -35,7 +35,7 @@ import { quorumBlkno, QuorumBlock } from "../../format/quorum.ts";
 import { type QuorumConfig, SuperBlock } from "../../format/super.ts";
 import type { Device } from "../../fs/io/device.ts";
 import type { Clock, Ipv4Addr } from "../../fs/io/env.ts";
-import { CorruptError, FsError } from "../../fs/io/errors.ts";
+import { CorruptError, FsError, UnreadableError } from "../../fs/io/errors.ts";
 
 /** Addresses of the 15 slots; null where none is configured. */
 export type Slots = readonly (Ipv4Addr | null)[];
@@ -187,6 +187,22 @@ export function isReplaced(records: readonly SlotRecord[], slot: number, rid: bi
   return records.some((r) => r.slot !== slot && r.events[QUORUM_EVENT_ELECT].term > term);
 }
 
+/**
+ * A quorum block has a bad sector if so many reads of it fail, and the super block can be read after
+ * each. One failure does not tell, because a lost path may have come back just after it.
+ */
+export const BAD_SECTOR_READS = 2;
+
+/** A quorum block cannot be read, although the device works. */
+export class BadSectorError extends CorruptError {
+  constructor(slot: number, cause: UnreadableError) {
+    super(
+      `the quorum block of slot ${slot} has a bad sector (${cause.message}): unless its member ` +
+        "rewrites it within seconds, unmount the volume on all hosts and run `scoutfs fsck -y --force`",
+    );
+  }
+}
+
 /** Reads the super block, and reads and writes quorum blocks. All calls share one buffer. */
 export class SmallBlocks {
   readonly #buf: Uint8Array;
@@ -247,9 +263,19 @@ export class SmallBlocks {
     this.#writeOwnSlot(slot);
   }
 
-  /** Reads our block. Restores it if the leader has overwritten it with our predecessor's end. */
+  /**
+   * Reads our block. Restores it if the leader has overwritten it with our predecessor's end, or if
+   * it has a bad sector, which a disk replaces when it is written.
+   */
   #readOwnBlock(slot: number, rid: bigint): QuorumBlock {
-    const block = this.#readQuorumBlock(slot), holder = block.events(QUORUM_EVENT_BEGIN).rid;
+    const block = QuorumBlock.at(this.#buf);
+    try {
+      this.#readQuorumBlock(slot);
+    } catch (e) {
+      if (!(e instanceof BadSectorError) || this.#own === null) throw e;
+      this.#buf.set(this.#own.block);
+    }
+    const holder = block.events(QUORUM_EVENT_BEGIN).rid;
     if (holder === rid) return block;
     if (holder !== this.#own?.predecessor || block.mayRun) {
       throw new CorruptError(`quorum slot ${slot} is used by another mount`);
@@ -320,7 +346,16 @@ export class SmallBlocks {
   }
 
   #readQuorumBlock(slot: number): QuorumBlock {
-    this.device.read(this.#buf, quorumBlkno(slot) * SM_SIZE);
+    for (let reads = 1;; reads++) {
+      try {
+        this.device.read(this.#buf, quorumBlkno(slot) * SM_SIZE);
+        break;
+      } catch (e) {
+        if (!(e instanceof UnreadableError)) throw e;
+        this.readSuper();
+        if (reads === BAD_SECTOR_READS) throw new BadSectorError(slot, e);
+      }
+    }
     this.#validate(MAGIC_QUORUM, quorumBlkno(slot), `quorum block of slot ${slot}`);
     return QuorumBlock.at(this.#buf);
   }

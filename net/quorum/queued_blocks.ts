@@ -13,8 +13,9 @@ import { SuperBlock } from "../../format/super.ts";
 import type { Piece } from "../../fs/io/device.ts";
 import { type DeviceQueue, readFrom } from "../../fs/io/device_queue.ts";
 import type { Clock } from "../../fs/io/env.ts";
+import { UnreadableError } from "../../fs/io/errors.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
-import { type SlotRecord, SmallBlocks } from "./blocks.ts";
+import { BAD_SECTOR_READS, type SlotRecord, SmallBlocks } from "./blocks.ts";
 
 /** Asynchronous versions of the methods of `SmallBlocks`. The calls run one at a time. */
 export class QueuedBlocks {
@@ -77,16 +78,30 @@ export class QueuedBlocks {
 /** A device that serves reads of small blocks from the copies that `fetch` last made. */
 export class BlockCopies extends WrappedDevice {
   readonly #copies = new Map<number, Uint8Array>();
+  /** The errors of the blocks whose last fetch found a bad sector. `read` throws them. */
+  readonly #badSectors = new Map<number, UnreadableError>();
 
   constructor(protected readonly queue: DeviceQueue) {
     super(queue.dev);
   }
 
-  fetch(blkno: number): Promise<void> {
-    return readFrom(this.queue, this.copyOf(blkno), blkno * SM_SIZE);
+  /** Rejects if the device fails, but not for a bad sector in a quorum block. */
+  async fetch(blkno: number): Promise<void> {
+    this.#badSectors.delete(blkno);
+    for (let reads = 1;; reads++) {
+      try {
+        return await readFrom(this.queue, this.copyOf(blkno), blkno * SM_SIZE);
+      } catch (e) {
+        if (!(e instanceof UnreadableError) || blkno === SUPER_BLKNO) throw e;
+        await this.fetch(SUPER_BLKNO);
+        if (reads === BAD_SECTOR_READS) return void this.#badSectors.set(blkno, e);
+      }
+    }
   }
 
   override read(buf: Uint8Array, off: number): void {
+    const error = this.#badSectors.get(off / SM_SIZE);
+    if (error !== undefined) throw error;
     buf.set(this.#copies.get(off / SM_SIZE)!);
   }
 

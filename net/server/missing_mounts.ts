@@ -15,6 +15,7 @@ import type { Log } from "../log.ts";
 import { presentSlots, type Slots } from "../quorum/blocks.ts";
 import type { ServerStore } from "../store/interface.ts";
 import type { ServerClient } from "./connected_client.ts";
+import type { DeviceTimers } from "./device_timers.ts";
 import type { FarewellWorker } from "./farewell.ts";
 import type { HealthWatch } from "./health_watch.ts";
 import type { OpenMaps } from "./open_maps.ts";
@@ -27,6 +28,8 @@ const RECHECK_MS = 1_000;
 
 export interface MissingEnv {
   readonly reactor: Reactor;
+  /** Measures how long a mount has been missing. */
+  readonly deviceTimers: DeviceTimers;
   readonly log: Log;
   readonly store: ServerStore;
   readonly fences: FenceRequests;
@@ -107,9 +110,8 @@ export class MissingMounts {
 
   /** Gives up a client that has lost its socket, unless it reconnects in time. */
   awaitReconnect(client: ServerClient): void {
-    const { reactor } = this.env;
     if (client.reconnectTimer !== null) return;
-    client.reconnectTimer = reactor.setTimer(RECONNECT_WAIT_MS, () => {
+    client.reconnectTimer = this.env.deviceTimers.setTimer(RECONNECT_WAIT_MS, () => {
       client.reconnectTimer = null;
       this.term.guard(() => this.giveUp(client));
     });

@@ -18,7 +18,7 @@ export const PENDING_GREETING = 1;
 export const PENDING_LOCKS = 2;
 
 export interface RecoveryEnv {
-  readonly timers: Timers;
+  readonly timers: Pick<Timers, "setTimer" | "clearTimer">;
   /**
    * Called once, from `begin` or `clear`, when recovery is complete. Queued requests can be served.
    */

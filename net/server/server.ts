@@ -45,6 +45,7 @@ import { type GiverEnv, giveSlots } from "./slot_giver.ts";
 import { ServerTerm } from "./term.ts";
 import type { ServerStore } from "../store/interface.ts";
 import { FenceFailures } from "../fencing/failures.ts";
+import { DeviceTimers } from "./device_timers.ts";
 import { HeartbeatCheck } from "../fencing/heartbeat_check.ts";
 import { LeaderCheck } from "../fencing/leader_check.ts";
 import { QueuedBlocks } from "../quorum/queued_blocks.ts";
@@ -110,6 +111,7 @@ export class Server implements ServerControl {
   readonly #env: ServerEnv;
   readonly #fences: FenceRequests;
   readonly #heartbeatCheck: HeartbeatCheck;
+  readonly #deviceTimers: DeviceTimers;
   #state: ServerState = "down";
   #term: ServerTerm | null = null;
   #store: ServerStore | null = null;
@@ -136,6 +138,7 @@ export class Server implements ServerControl {
     const queue = env.queue ?? new DirectQueue(env.device),
       blocks = new QueuedBlocks(queue, env.fsid);
     this.#ended = new EndedMounts(queue, env.fsid, env.log);
+    this.#deviceTimers = new DeviceTimers(env.reactor, () => blocks.readSuper());
     const checked = new LeaderCheck({
       timers: env.reactor,
       agents: env.fenceAgents,
@@ -147,7 +150,7 @@ export class Server implements ServerControl {
         this.stop();
       },
     });
-    this.#heartbeatCheck = new HeartbeatCheck(env.reactor, checked);
+    this.#heartbeatCheck = new HeartbeatCheck(checked);
     env.gate.fenceChecks.push(() => this.#endIfSucceeded());
     this.#failures = new FenceFailures(env.device, env.fsid, env.log);
     this.#fences = new FenceRequests({
@@ -293,6 +296,7 @@ export class Server implements ServerControl {
       fences: this.#fences,
       allows: (peer) => isAllowed(this.#env, peer),
       knownDead: this.#knownDead,
+      deviceTimers: this.#deviceTimers,
       lookForProofs: () => this.#ended.refresh(),
       rid: this.#env.rid,
       onReclaimed: (client) => this.#env.onReclaimed?.(client),

@@ -84,9 +84,9 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   constructor(env: TermEnv) {
     this.#env = env;
     this.#logRefusal = withoutRepeats(env.log);
-    const { reactor, store } = env;
+    const { deviceTimers, store } = env;
     this.recovery = new Recovery({
-      timers: reactor,
+      timers: deviceTimers,
       onFinished: () => this.#guard(() => this.#recoveryFinished()),
       onTimeout: (rids) => this.#guard(() => this.#missing.fenceUnrecovered(rids)),
     });
@@ -319,7 +319,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
    * Moves the connection to a new socket. Sends the greeting response, and then the kept messages.
    */
   #rebind(client: ServerClient, socket: ServerSocket, id: number, g: GreetingRequest): void {
-    const { store, term, reactor } = this.#env;
+    const { store, term, deviceTimers } = this.#env;
     const replaced = client.socket;
     client.socket = null;
     client.connection?.detach();
@@ -328,7 +328,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     client.greetingId = id;
     client.peer = socket.stream.peer;
     client.saidFarewell = false;
-    if (client.reconnectTimer !== null) reactor.clearTimer(client.reconnectTimer);
+    if (client.reconnectTimer !== null) deviceTimers.clearTimer(client.reconnectTimer);
     client.reconnectTimer = null;
     if (socket.closed) return;
     socket.answerGreeting(id, 0, greetingResponse(g, store, term));
@@ -352,7 +352,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
    */
   #destroy(client: ServerClient): void {
     const { connection } = client;
-    if (client.reconnectTimer !== null) this.#env.reactor.clearTimer(client.reconnectTimer);
+    if (client.reconnectTimer !== null) this.#env.deviceTimers.clearTimer(client.reconnectTimer);
     client.reconnectTimer = null;
     client.connection = null;
     this.health.remove(client);

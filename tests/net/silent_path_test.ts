@@ -141,9 +141,11 @@ Deno.test("a leader sends heartbeats while its record of FENCE gets no answer", 
 
 Deno.test("a leader sends heartbeats while it records the end of a fenced member", async () => {
   const { c, leader, rest: [dead, other] } = await running(3), { term } = leader;
+  dead.crash();
+  // The leader believes a fence agent only after it has seen the disk heartbeats stop.
+  await c.world.run(10_000);
   const resume = silence(leader),
     runs = () => mayRun(new SmallBlocks(c.meta, FSID).readSlot(dead.slot!));
-  dead.crash();
   await c.world.until(120_000, () => c.reclaimed.has(dead.rid), "reclaimed");
   await c.world.run(60_000);
   assert.deepEqual([runs(), leader.alive, other.quorum!.term], [true, true, term]);

@@ -108,6 +108,20 @@ for (const role of ["leader", "follower"] as const) {
   });
 }
 
+Deno.test("a slow array does not make the leader believe a wrong fence command", async () => {
+  const { c, victim, others } = await isolate(1, "follower", "wrong host");
+  const paths = [victim, ...others].map(({ path }) => path);
+  for (let i = 0; i < 100; i++) {
+    for (const path of paths) path.break("hangs");
+    await c.world.run(2_500);
+    for (const path of paths) path.repair();
+    await c.world.run(1);
+  }
+  await c.world.run(10_000);
+  assert.match(c.log.join("\n"), /fencing \w+ at/);
+  assert.doesNotMatch(c.log.join("\n"), /fence request for \w+: fenced/);
+});
+
 Deno.test("a client that was reclaimed while it ran ends at its next attempt to connect", async () => {
   const { c, victim } = await isolate(1, "client", "wrong host");
   c.fenced.add(victim.rid);

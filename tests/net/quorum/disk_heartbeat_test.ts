@@ -2,6 +2,10 @@
 
 import assert from "node:assert/strict";
 import { writeBy } from "../../../cli/fenced/signs_of_life.ts";
+import { SM_SIZE } from "../../../format/constants.ts";
+import { EIO } from "../../../format/errno.ts";
+import { quorumBlkno } from "../../../format/quorum.ts";
+import { UnreadableError } from "../../../fs/io/errors.ts";
 import { takeCensus } from "../../../net/census.ts";
 import { FSID, type NodeOptions, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
 import { PATH_FAULTS } from "../../helpers/sim_path.ts";
@@ -115,4 +119,41 @@ Deno.test("the device shows that a member without a network runs, and that a dea
   const withCommit = { ...before, commitSeqs: new Map([[dead.rid, 99]]) };
   assert.match(writeBy(suspect(dead), before, withCommit)!, /committed/);
   assert.equal(writeBy(suspect(isolated), before, withCommit), null);
+});
+
+Deno.test("a client is not fenced for the time in which the array was away", async () => {
+  for (const fault of ["hangs", "fails"] as const) {
+    const { c, leader, rest } = await running(2), client = c.node(null);
+    await c.world.run(5_000);
+    const all = [leader, ...rest, client];
+    for (const node of all) node.path.break(fault);
+    c.world.breakConnections();
+    await c.world.run(120_000);
+    for (const node of [leader, ...rest]) node.path.repair();
+    await c.world.run(3_000);
+    client.path.repair();
+    await c.world.run(60_000);
+    assert.deepEqual([c.fenced.size, client.client.state], [0, "active"], fault);
+  }
+});
+
+Deno.test("a member rewrites a bad sector in its quorum block, and writes go on meanwhile", async () => {
+  for (const role of ["leader", "follower"] as const) {
+    const { c, leader, term, rest } = await running(2), nodes = [leader, ...rest];
+    const sector = quorumBlkno((role === "leader" ? leader : rest[0]).slot!) * SM_SIZE;
+    const write = c.meta.write.bind(c.meta);
+    let isBad = true;
+    c.meta.write = (buf, off) => (isBad &&= off !== sector, write(buf, off));
+    for (const { path } of nodes) {
+      path.checkRead = (device, off, bytes) => {
+        if (isBad && off === sector) throw new UnreadableError(device, "bad", EIO, off, bytes);
+      };
+    }
+    assert.throws(() => takeCensus(leader.device, FSID, c.world.random), /bad sector.*fsck/);
+    leader.checkWrite();
+    await c.world.until(3_000, () => !isBad, "the block's rewriting");
+    await c.world.run(60_000);
+    assert.equal(takeCensus(leader.device, FSID, c.world.random).leader?.rid, leader.rid);
+    assert.deepEqual([termsOf(nodes), c.fenced.size], [[term], 0]);
+  }
 });
