@@ -14,7 +14,7 @@ import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { isRunning, readFile } from "../../fs/sys/host_record.ts";
-import { isMountOf, mountTable } from "../../fs/sys/mount_table.ts";
+import { coverOf, isMountOf, mountTable } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { ipv4Text } from "../../format/block.ts";
 import { hasAddress, sourceFor } from "../../fs/sys/sockets.ts";
@@ -131,6 +131,7 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
     unheard,
     isLeaderClosed: isLeaderClosed && census.leader?.term === leader?.term,
     isDetached: isDetached(mount),
+    coveredBy: coveredBy(mount),
     fenceMethod: fenceMethodOf(mount.fencing, mount.controlDir !== undefined),
     failedFenceChecks: failedFenceChecks(mount.fsid),
     hostProblems: [
@@ -156,6 +157,17 @@ export function isDetached(
   } catch {
     return false; // The process has just ended, or we may not inspect it.
   }
+}
+
+/** Returns the path of another filesystem that hides the volume's mount point, or null. */
+export function coveredBy(
+  { mountpoint, device, source }: Pick<Found, "mountpoint" | "device" | "source">,
+  table = mountTable(),
+): string | null {
+  if (device === undefined || source === undefined) return null;
+  const own = table.findLast((m) => m.target === mountpoint && isMountOf(m, { device, source }));
+  const cover = own === undefined ? undefined : coverOf(own, table);
+  return cover === undefined || isMountOf(cover, { device, source }) ? null : cover.target;
 }
 
 /**

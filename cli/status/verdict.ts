@@ -68,6 +68,8 @@ export interface Facts {
   readonly isLeaderClosed?: boolean;
   /** Whether the mount is still serving without a mount point, as after `umount -l`. */
   readonly isDetached?: boolean;
+  /** The mount point of another filesystem that hides this mount. */
+  readonly coveredBy?: string | null;
   readonly fenceMethod?: FenceMethod | null;
   readonly failedFenceChecks?: readonly FailedCheck[];
   /** Warnings about this host's own disks and address. */
@@ -310,6 +312,12 @@ function criticalProblems(facts: Facts, { quorum, fencing, concerns }: Findings)
     );
   problems.push(...concerns.filter((c) => isCritical(c, mount.rid)).map(concernText));
   if (mount.phase === "dead") problems.push("the process of this mount has ended");
+  if (typeof facts.coveredBy === "string") {
+    problems.push(
+      `another filesystem was mounted over the volume, at ${printable(facts.coveredBy)}: ` +
+        "unmount both, and mount the volume last",
+    );
+  }
   const ofLeader = leader === null
     ? `there is no leader: ${quorum.mounted} of ${quorum.slots} members are mounted, ` +
       `an election takes ${quorum.needed}`

@@ -41,6 +41,11 @@ export function mountTable(pid: number | "self" = "self"): MountEntry[] {
 export const mountAt = (target: string): MountEntry | undefined =>
   mountTable().findLast((m) => m.target === target);
 
+/** Returns the later mount that hides `entry`, because it lies at the same path or above it. */
+export const coverOf = (entry: MountEntry, table: readonly MountEntry[]): MountEntry | undefined =>
+  table.slice(table.indexOf(entry) + 1)
+    .find(({ target }) => `${entry.target}/`.startsWith(`${target}/`));
+
 /**
  * Identifies a mounted filesystem. The device number alone is not enough, because the kernel reuses
  * it after an unmount.

@@ -41,6 +41,25 @@ testUnless(
   },
 );
 
+Deno.test("a volume of /etc/scoutfs waits for the filesystem that holds its mount point", () => {
+  const dir = Deno.makeTempDirSync();
+  try {
+    Deno.writeTextFileSync(`${dir}/plain.conf`, "DATA=/dev/sdc\nMOUNTPOINT=/srv/vol/\n");
+    Deno.writeTextFileSync(`${dir}/quoted.conf`, 'MOUNTPOINT="/srv/100% full/vol"\r\n');
+    Deno.writeTextFileSync(`${dir}/other.conf`, "FENCE=ipmi\n");
+    const env = { SYSTEMD_FSTAB: "/dev/null", SCOUTFS_CONFIG_DIR: dir };
+    assert.ok(new Deno.Command(GENERATOR, { args: [dir, dir, dir], env }).outputSync().success);
+    const dropIn = (name: string) => `${dir}/scoutfs@${name}.service.d/scoutfs.conf`;
+    assert.deepEqual(["plain", "quoted"].map((name) => Deno.readTextFileSync(dropIn(name))), [
+      '[Unit]\nRequiresMountsFor="/srv"\n',
+      '[Unit]\nRequiresMountsFor="/srv/100%% full"\n',
+    ]);
+    assert.ok(!existsSync(dropIn("other")));
+  } finally {
+    Deno.removeSync(dir, { recursive: true });
+  }
+});
+
 Deno.test("the journal gets the priority that a line begins with", () => {
   const mount = "scoutfs f.6874bc.r.7a6c78";
   const lines = ["error: a", "warning: a", `${mount} error: a`, `${mount} warning: a`];

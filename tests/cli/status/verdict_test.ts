@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { hasRecovered, victimAt } from "../../../cli/fenced/rehearse.ts";
-import { isDetached } from "../../../cli/status/gather.ts";
+import { coveredBy, isDetached } from "../../../cli/status/gather.ts";
 import { type Facts, statusOf } from "../../../cli/status/verdict.ts";
 import { ridText } from "../../../format/mount_name.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
@@ -181,4 +181,17 @@ Deno.test("a mount that has lost its mount point is a warning", async () => {
   };
   assert.deepEqual([seenBy("self"), seenBy(mount.pid)], ["ok", "ok"]);
   assert.match(seenBy(null), /^warning; the volume is unmounted here/);
+});
+
+Deno.test("a mount that another filesystem hides is critical", async () => {
+  const { c, clients: [own] } = await cluster(), facts = await factsOf(c, own);
+  const identity = { device: "8:32", source: "/dev/sdc" };
+  const rest = { root: "/", options: [], readOnly: false };
+  const volume = { ...rest, ...identity, target: "/srv/vol", type: "fuseblk.scoutfs" };
+  const disk = (target: string) => ({ ...rest, device: "8:1", source: "a", target, type: "ext4" });
+  const seen = (...table: typeof volume[]) =>
+    verdict({ ...facts, coveredBy: coveredBy({ ...identity, mountpoint: "/srv/vol" }, table) });
+  assert.equal(seen(disk("/srv"), volume, disk("/srv/v"), disk("/srv/vol/below")), "ok");
+  assert.match(seen(volume, disk("/srv")), /^critical; .* over the volume, at \/srv:/);
+  assert.match(seen(volume, disk("/srv/vol")), /^critical; .* over the volume, at \/srv\/vol:/);
 });
