@@ -6,6 +6,7 @@
 import { exists } from "../../fs/sys/paths.ts";
 import { lastFailureAt } from "../mount/failure_note.ts";
 import type { Definition } from "../setup/definitions.ts";
+import { ask } from "../setup/systemd.ts";
 import { devicePath } from "../terminal/device_tags.ts";
 import { localDiskProblems } from "./local_disks.ts";
 
@@ -17,9 +18,29 @@ const missingDevices = ({ meta, data }: Definition): string[] =>
   [meta, data].filter((name) => !name.startsWith("UUID=") && !exists(devicePath(name)))
     .map((name) => `the mount waits for the device ${name}: attach it, or correct its name`);
 
+/**
+ * Says what systemd is busy with, if it has yet to start `unit`. `jobs` is the output of
+ * `systemctl list-jobs --no-legend`. A host that boots without its network cable waits like that.
+ */
+export function awaitedUnits(unit: string, jobs: string): string[] {
+  const rows = jobs.split("\n").map((line) => line.trim().split(/\s+/));
+  const unitsIn = (wanted: string) =>
+    rows.filter(([, , type, state]) => type === "start" && state === wanted).map(([, name]) =>
+      name
+    );
+  if (!unitsIn("waiting").includes(`${unit}.service`)) return [];
+  const others = unitsIn("running").filter((name) => !name.startsWith("scoutfs-wait@"));
+  return [
+    "the mount starts after the network and the filesystem that holds its mount point, and " +
+    `systemd still waits for ${others.join(", ") || "those"}`,
+  ];
+}
+
 export function whyNotMounted(volume: Definition): string[] {
   const missing = missingDevices(volume), failure = lastFailureAt(volume.mountpoint);
+  const jobs = ask("systemctl", "list-jobs", "--no-legend", "--full").said;
   return [
+    ...volume.unit === null ? [] : awaitedUnits(volume.unit, jobs),
     ...missing.length > 0 || failure === undefined ? missing : [`mounting has failed: ${failure}`],
     ...localDiskProblems(),
   ];
