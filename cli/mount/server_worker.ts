@@ -48,6 +48,7 @@ runWorker<ToServer>((context) => {
     gate,
     keepaliveMs: init.options.tcpKeepaliveTimeoutMs,
     evictMs: () => init.options.evictTimeoutMs,
+    deviceTimeoutMs: () => init.options.quorumDeviceTimeoutMs,
     openStore: (superBuf, hooks) =>
       openServerStore(device, superBuf, {
         queue,

@@ -76,6 +76,19 @@ export class Candidacy {
   }
 
   /**
+   * Returns the term to stand for, which is greater than any that an unheard member has led. Of two
+   * members, the lower slot takes odd terms and the higher one even terms. Each can elect itself,
+   * and two leaders of one term could not tell which of them must give way.
+   */
+  nextTerm(current: number): number {
+    const next = Math.max(current, this.parts.disk.greatestTerm) + 1;
+    const [other, ...more] = otherSlotsOf(this.env);
+    if (other === undefined || more.length > 0) return next;
+    const isOdd = next % 2 === 1, isLower = this.env.slot < other;
+    return isOdd === isLower ? next : next + 1;
+  }
+
+  /**
    * Whether the host has lost the slot's address, as it can with its cable. Its server could then
    * fence the leader, but could not take its place.
    */

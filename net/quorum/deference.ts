@@ -5,8 +5,9 @@
  * network is split need more than that, because either can elect itself, and both could then be
  * switched off. They go by each other's disk heartbeats (cluster §32.12):
  *
- * - A member that has heard nobody since it mounted may just have been fenced. It defers to a live
- *   leader, and for a while to a live member in a lower slot, which is about to lead.
+ * - A member that has heard nobody since it mounted may just have been fenced, or have booted before
+ *   its switch. It first reads the other's block. It defers to a live leader, and for a while to a
+ *   live member in a lower slot, which is about to lead.
  * - A member whose server has ended has probably failed to fence. It defers to a live leader, so that
  *   the two never fence at once, and it first leaves the other member time to stand.
  */
@@ -22,8 +23,6 @@ const YIELD_MS = 2_000;
 const UNHEARD_YIELD_MS = 4 * DISK_HEARTBEAT_MS;
 
 export class Deference {
-  /** Whether a leader may have been alive when the service started (starting_state.ts). */
-  mayHaveHadLeader = false;
   #isAlone = true;
   /** Set if our server ends while we lead, and cleared when another member is heard. */
   #hasLedAlone = false;
@@ -58,7 +57,7 @@ export class Deference {
   /** Whether this member must wait for the only other member, which is in the slot `other`. */
   defersTo(other: number, now: number, heartbeatTimeoutMs: number): boolean {
     if (!this.#isAlone && !this.#hasLedAlone) return false;
-    if (!this.disk.hasLooked) return this.mayHaveHadLeader;
+    if (!this.disk.hasLooked) return true;
     const role = this.disk.liveRole(other);
     if (role !== "follower") {
       this.#followsSince = null;

@@ -159,7 +159,6 @@ export class QuorumService {
     try {
       const { term, inherited, hasDied, mayHaveLeader } = readStartingState(this.#env);
       this.#recorder.inherit(inherited);
-      this.#deference.mayHaveHadLeader = mayHaveLeader;
       if (hasDied) this.#leader.allowGrace("bootMs");
       this.#quorum = new Quorum({
         slot,
@@ -449,8 +448,7 @@ export class QuorumService {
         (this.#canvass.open && quorum.role !== "leader"));
       if (stands && this.#candidacy.mayStand(quorum, now)) {
         quorum.deadline = now;
-        // A member that we do not hear may have led later terms, and ours must be greater.
-        quorum.term = Math.max(quorum.term, this.#disk.greatestTerm);
+        quorum.term = this.#candidacy.nextTerm(quorum.term) - 1;
       }
       this.#carryOut(quorum.step({
         now,

@@ -37,7 +37,7 @@ import {
   SmallBlocks,
 } from "../quorum/blocks.ts";
 import { holdsFirstClaim, takeSlots } from "../quorum/claims.ts";
-import { isNotable, type Lapse } from "../quorum/disk_heartbeat.ts";
+import { DISK_HEARTBEAT_MS, isNotable, type Lapse } from "../quorum/disk_heartbeat.ts";
 import { keysReport, MAX_TROUBLED, type Report, type Trouble } from "../quorum/report.ts";
 import type { ServerControl } from "../quorum/server_control.ts";
 import { Lobby } from "./lobby.ts";
@@ -89,6 +89,8 @@ export interface ServerEnv extends Access, GiverEnv {
   readonly keepaliveMs: number;
   /** Mount option `evict_timeout_ms`. Without it, nobody is evicted. */
   readonly evictMs?: () => number;
+  /** Mount option `quorum_device_timeout_ms`. Without it, a server whose commits fail stays. */
+  readonly deviceTimeoutMs?: (() => number) | undefined;
   /** Opens the store. `superBuf` is a private copy of the super block, read after fencing. */
   readonly openStore: (superBuf: Uint8Array, hooks: StoreHooks) => ServerStore;
   readonly fenceAgents: readonly FenceAgent[];
@@ -131,6 +133,8 @@ export class Server implements ServerControl {
   #ledTerm = 0;
   #followedTerm = 0;
   #standby: Listener | null = null;
+  /** For how long our commits have failed while another member wrote its disk heartbeats. */
+  #failingMs = 0;
   readonly #knownDead = (rid: bigint): boolean => this.#env.knownDead(rid) || this.#ended.has(rid);
 
   constructor(env: ServerEnv) {
@@ -202,6 +206,24 @@ export class Server implements ServerControl {
   noteLapses(lapses: readonly Lapse[]): void {
     this.#heartbeatCheck.noteRound(lapses);
     this.running?.health.noteLapses(lapses.filter(isNotable));
+    this.#resignIfCommitsFail(lapses);
+  }
+
+  /**
+   * Stops a server that can write its disk heartbeats but not its commits, as when the device spans
+   * two disks and one is lost. The other members would see no lapse, and never replace it.
+   */
+  #resignIfCommitsFail(lapses: readonly Lapse[]): void {
+    const isFailing = this.#state === "up" && this.#store!.hasCommitFailed &&
+      lapses.some(({ ms }) => ms === 0);
+    this.#failingMs = isFailing ? this.#failingMs + DISK_HEARTBEAT_MS : 0;
+    const timeoutMs = this.#env.deviceTimeoutMs?.() ?? 0;
+    if (timeoutMs === 0 || this.#failingMs < timeoutMs) return;
+    this.#env.log(
+      `server of term ${this.#ledTerm} stops: this host has failed to commit to ` +
+        `${this.#env.device.name} for ${this.#failingMs / 1000} s, so another member should lead`,
+    );
+    this.stop();
   }
 
   /**

@@ -33,6 +33,8 @@ export interface ServerStore {
    * (transactions-and-logs §13.4).
    */
   readonly reservedMetaBlocks: number;
+  /** Whether the device has failed the latest commit. */
+  readonly hasCommitFailed: boolean;
 
   /**
    * Reclaims the resources of mounts that have no mounted-client item

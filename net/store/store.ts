@@ -91,6 +91,9 @@ class Store implements ServerStore {
     }
   }
 
+  get hasCommitFailed(): boolean {
+    return this.core.hasCommitFailed;
+  }
   get reservedMetaBlocks(): number {
     return this.core.metaPolicy.reserved;
   }

@@ -43,7 +43,14 @@ import { forEachItem, prev, type Tree } from "../../fs/trees/btree.ts";
 import type { Counters } from "../../fs/io/counters.ts";
 import type { Device } from "../../fs/io/device.ts";
 import type { Clock, Random } from "../../fs/io/env.ts";
-import { asCorrupt, assert, CorruptError, FsError, isDamage } from "../../fs/io/errors.ts";
+import {
+  asCorrupt,
+  assert,
+  CorruptError,
+  DeviceError,
+  FsError,
+  isDamage,
+} from "../../fs/io/errors.ts";
 import { moveExtents, type Zones } from "../../fs/trees/extent_moves.ts";
 import type { BlockRange } from "../../fs/trees/free_batch.ts";
 import { extentCost } from "../../fs/trees/extent_alloc.ts";
@@ -153,6 +160,8 @@ export class StoreCore {
   mountedCount = 0;
   /** Server commits written since opening. */
   commits = 0;
+  /** Whether the device has failed the latest commit. */
+  hasCommitFailed = false;
   watcher: TransactionWatcher = { arrive() {}, opened() {} };
   /** The damage that has stopped merging, or null. The next server tries to merge again. */
   mergeDamage: FsError | null = null;
@@ -471,6 +480,7 @@ export class StoreCore {
     } catch (e) {
       const error = asCorrupt(e, "the server's structures");
       if (isDamage(error)) this.#damaged(error);
+      this.hasCommitFailed = error instanceof DeviceError;
       for (const work of finished.splice(0)) {
         work.undo?.();
         work.reject(error);
@@ -478,6 +488,7 @@ export class StoreCore {
       for (const work of unfinished.splice(0)) work.reject(error);
       return { error };
     }
+    this.hasCommitFailed = false;
     for (const work of finished) work.resolve();
     for (const { afterCommit } of finished.splice(0)) if (afterCommit) await afterCommit();
     return null;

@@ -425,6 +425,7 @@ export class SimNode {
       keyring: this.#keyrings[0],
       silentMembers: () => this.quorum!.silentMembers(),
       evictMs: () => options.evictMs ?? 0,
+      deviceTimeoutMs: () => deviceTimeoutMs ?? 0,
       fenceAgents: [new FenceOracle(this)],
       allowFrom,
       onReclaimed: (rid) => tellQuorum(() => this.quorum?.fenced(rid)),

@@ -163,7 +163,7 @@ Deno.test("what a mount with a key sends is not for the reference", async () => 
       const c = new SimCluster(1, { slots: 2 });
       c.node(0);
       c.node(slot, { keys: ["00".repeat(32)] });
-      await c.world.run(2_000);
+      await c.world.run(4_000);
     };
     await assert.rejects(
       recorded(joins),

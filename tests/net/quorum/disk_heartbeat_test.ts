@@ -5,7 +5,7 @@ import { writeBy } from "../../../cli/fenced/signs_of_life.ts";
 import { SM_SIZE } from "../../../format/constants.ts";
 import { EIO } from "../../../format/errno.ts";
 import { quorumBlkno } from "../../../format/quorum.ts";
-import { UnreadableError } from "../../../fs/io/errors.ts";
+import { DeviceError, UnreadableError } from "../../../fs/io/errors.ts";
 import { takeCensus } from "../../../net/census.ts";
 import { FSID, type NodeOptions, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
 import { PATH_FAULTS } from "../../helpers/sim_path.ts";
@@ -156,4 +156,20 @@ Deno.test("a member rewrites a bad sector in its quorum block, and writes go on 
     assert.equal(takeCensus(leader.device, FSID, c.world.random).leader?.rid, leader.rid);
     assert.deepEqual([termsOf(nodes), c.fenced.size], [[term], 0]);
   }
+});
+
+Deno.test("a leader that can write only its quorum block resigns, and is not fenced", async () => {
+  const { c, leader, term, rest: [other] } = await running(2);
+  leader.device.writev = () => {
+    throw new DeviceError("meta", "one of its disks is lost");
+  };
+  const { write } = leader.device;
+  leader.device.write = (buf, off) =>
+    buf.length > SM_SIZE ? leader.device.writev([buf], off) : write.call(leader.device, buf, off);
+  const client = c.node(null);
+  await c.world.run(36_000);
+  assert.deepEqual(termsOf([other]), [term]);
+  await c.world.until(24_000, () => c.leader === other, "a successor");
+  await c.world.until(10_000, () => client.client.state === "active", "a commit");
+  assert.equal(c.fenced.size, 0);
 });

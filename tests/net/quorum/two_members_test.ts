@@ -51,6 +51,33 @@ Deno.test("two members that boot after a power cut into a split network fence no
   }
 });
 
+Deno.test("two members that boot after a clean shutdown into a split network fence nobody", async () => {
+  for (const first of [0, 1]) {
+    for (const laterMs of [0, 50, 300, 1_900, 2_100, 2_400]) {
+      const c = new SimCluster(1, { slots: 2 }), asked: FenceRequest[] = [];
+      c.onFenceRequest = (request) => asked.push(request);
+      c.world.cut(slotAddr(0), slotAddr(1));
+      const early = c.node(first);
+      await c.world.run(laterMs);
+      const nodes = [early, c.node(1 - first)];
+      await c.world.run(60_000);
+      c.world.healAll();
+      await c.world.until(10_000, () => nodes.every((n) => n.client.state === "active"), "joined");
+      assert.deepEqual(asked, [], `slot ${first} was ${laterMs} ms ahead`);
+    }
+  }
+});
+
+Deno.test("two members that have heard each other and are then split stand for different terms", async () => {
+  const c = new SimCluster(1, { slots: 2 }), nodes = [c.node(0), c.node(1)];
+  await c.world.run(50);
+  c.world.cut(slotAddr(0), slotAddr(1));
+  await c.world.until(5_000, () => nodes.every((n) => n.term > 0), "both are elected");
+  assert.notEqual(nodes[0].term, nodes[1].term);
+  await c.world.run(120_000);
+  assert.ok(c.fenced.size <= 1 && c.leader !== null);
+});
+
 Deno.test("while fencing fails, two members that are split take turns at it", async () => {
   for (let seed = 1; seed <= 4; seed++) {
     const c = new SimCluster(seed, { slots: 2 }), nodes = [c.node(0), c.node(1)];

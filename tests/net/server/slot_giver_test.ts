@@ -23,7 +23,7 @@ async function cluster(key: ClusterKey): Promise<SimCluster> {
   sealBlock(block);
   c.meta.write(block, SUPER_BLKNO * SM_SIZE);
   c.node(0);
-  await c.world.run(2_000);
+  await c.world.run(4_000);
   return c;
 }
 
