@@ -13,6 +13,7 @@ import { EIO } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { FsError, UnreadableError } from "../../fs/io/errors.ts";
 import { printLine } from "../terminal/output.ts";
+import { exists } from "../../fs/sys/paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { selfArgs } from "../../fs/sys/self.ts";
 import { damageOf, type Found, gather } from "./gather.ts";
@@ -100,6 +101,10 @@ export async function answerParent(): Promise<void> {
     if (facts !== null) tell({ status: statusOf({ ...facts, whyNoDamage: e.message }) });
     else if (e instanceof UnreadableError) {
       const problem = `this host cannot read the metadata device: ${printable(e.message)}`;
+      tell({ status: blindStatus(mount, problem) });
+    } else if (mount.meta.startsWith("/dev/") && !exists(mount.meta)) {
+      const problem = `the metadata device ${printable(mount.meta)} is gone: attach it, and then ` +
+        "restart the mount, since a disk that comes back is a new device";
       tell({ status: blindStatus(mount, problem) });
     } else tell({ errno: e.errno, message: e.message });
   }

@@ -39,9 +39,13 @@ export function awaitedUnits(unit: string, jobs: string): string[] {
 export function whyNotMounted(volume: Definition): string[] {
   const missing = missingDevices(volume), failure = lastFailureAt(volume.mountpoint);
   const jobs = ask("systemctl", "list-jobs", "--no-legend", "--full").said;
-  return [
+  const causes = [
     ...volume.unit === null ? [] : awaitedUnits(volume.unit, jobs),
     ...missing.length > 0 || failure === undefined ? missing : [`mounting has failed: ${failure}`],
     ...localDiskProblems(),
   ];
+  const { unit } = volume;
+  if (causes.length > 0 || unit === null) return causes;
+  const isStopped = ask("systemctl", "is-active", unit).said === "inactive";
+  return isStopped ? [`its unit is stopped: run \`systemctl start ${unit}\``] : [];
 }
