@@ -49,10 +49,13 @@ function rankOf(version: string): number {
   return major * 1000 + minor;
 }
 
+export const isKernelBefore = (version: string): boolean =>
+  rankOf(Deno.osRelease()) < rankOf(version);
+
 export function kernelHasLimit(name: LimitName): boolean {
   const limit: KernelLimit = KERNEL_LIMITS[name];
   return "before" in limit
-    ? rankOf(Deno.osRelease()) < rankOf(limit.before)
+    ? isKernelBefore(limit.before)
     : !existsSync(limit.without.replace("PID", "self"));
 }
 

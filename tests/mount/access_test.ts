@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import * as ioctls from "../../format/ioctl.ts";
 import { adminTest } from "../helpers/admin.ts";
 import { withExt4 } from "../helpers/ext4.ts";
+import { isKernelBefore } from "../helpers/kernel_limits.ts";
 import { whyNoExt4 } from "../helpers/needs.ts";
 import { mountTest, run } from "../helpers/volume.ts";
 
@@ -32,9 +33,13 @@ async function check(
   situations: string[],
   type = "scoutfs",
   ways = rows,
+  uncheckedWithSetId?: RegExp,
 ): Promise<void> {
   for (const s of situations) {
-    assert.deepEqual({ [s]: await tried(dir, s, type) }, { [s]: documented(s, ways) });
+    const isChecked = ([way]: string[]) =>
+      !(s.startsWith("set-id") && uncheckedWithSetId?.test(way));
+    const found = Object.fromEntries(Object.entries(await tried(dir, s, type)).filter(isChecked));
+    assert.deepEqual({ [s]: found }, { [s]: documented(s, ways.filter(isChecked)) });
   }
 }
 
@@ -74,8 +79,10 @@ mountTest("every way meets every rule as the table says", {}, async (v) => {
 
 mountTest("ext4 agrees with the table", { unless: whyNoExt4() }, (v) => {
   const calls = rows.slice(0, rows.findIndex(([way]) => way.includes("scoutfs.")));
+  // The ext4 of old kernels leaves the set-id bits in fallocate(2), which Linux 5.18 corrected.
+  const unchecked = isKernelBefore("5.18") ? /^(fallocate|punch a hole)/ : undefined;
   const situations = ["owner", "reader", "writer", "set-id", "set-id, root", "read-only"];
-  return withExt4(v, (dir) => check(dir, situations, "ext4", calls));
+  return withExt4(v, (dir) => check(dir, situations, "ext4", calls, unchecked));
 });
 
 adminTest(

@@ -5,9 +5,10 @@
  */
 
 import { system, THIS_CHECKOUT } from "../../helpers/installation.ts";
+import { isKernelBefore } from "../../helpers/kernel_limits.ts";
 import { planted } from "../../site/campaign/planted_faults.ts";
 import { PLANTED_FAULTS, type PlantedFault } from "./planted_faults.ts";
-import { isKernelBefore, runSeeds, runsOf, SeedFailure } from "./seeds.ts";
+import { runSeeds, runsOf, SeedFailure } from "./seeds.ts";
 
 const MOST_SEEDS = Number(Deno.env.get("SCOUTFS_PAGE_SEEDS") ?? 200);
 /** Seeds are tried in batches, so that each kind of kernel soon has its turn. */

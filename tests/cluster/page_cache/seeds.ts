@@ -8,11 +8,11 @@
  */
 
 import assert from "node:assert/strict";
-import { release } from "node:os";
 import { FaultyS3 } from "../../helpers/faulty_s3.ts";
 import { HostAgent } from "../../helpers/host_agents.ts";
 import { leaveClean, PROGRAM, type TestHost, withHosts } from "../../helpers/hosts.ts";
 import { sleep, until } from "../../helpers/installation.ts";
+import { isKernelBefore } from "../../helpers/kernel_limits.ts";
 import { run } from "../../helpers/volume.ts";
 import { python } from "../recall_soak.ts";
 import { EXCUSES } from "./excuses.ts";
@@ -20,9 +20,6 @@ import { onSlowDevice } from "./slow_device.ts";
 
 const TARGET_LATENCY_MS = 40;
 const LOG_LINES = 40;
-
-export const isKernelBefore = (version: string): boolean =>
-  release().localeCompare(version, "en", { numeric: true }) < 0;
 
 /** Before Linux 6.6, a mount must use the page cache for files that are open for writing. */
 const IS_BEFORE_6_6 = isKernelBefore("6.6");
