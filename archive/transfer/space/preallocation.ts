@@ -107,9 +107,21 @@ async function releaseUnwritten(agent: Agent, tree: TreeIndex, until: number, en
  * a file are then freed even if the file has not settled, unless it is open for writing.
  */
 export async function freePreallocated(agent: Agent, isUrgent = false): Promise<void> {
-  const { volume, policy, clock, monitor } = agent, { total, free } = await volume.dataSpace();
-  if (total - free <= policy.release.above * total) return;
-  const wanted = total - free - policy.release.downTo * total;
+  const { volume, policy: { release } } = agent, { total, free } = await volume.dataSpace();
+  if (total - free <= release.above * total) return;
+  await freePreallocatedBytes(agent, total - free - release.downTo * total, isUrgent);
+}
+
+/**
+ * Works like `freePreallocated`, but aims at `wanted` bytes however full the device is. Returns the
+ * bytes freed.
+ */
+export async function freePreallocatedBytes(
+  agent: Agent,
+  wanted: number,
+  isUrgent: boolean,
+): Promise<number> {
+  const { policy, clock, monitor } = agent;
   const freed = await withTree(agent, async (tree) => {
     const until = clock.now() - policy.settleMs;
     let freed = 0;
@@ -123,4 +135,5 @@ export async function freePreallocated(agent: Agent, isUrgent = false): Promise<
     return freed + await releaseUnwritten(agent, tree, until, wanted - freed);
   }, { ifCheap: true });
   if (freed > 0) monitor.log(`freed ${Math.ceil(freed / 2 ** 20)} MiB of preallocated space`);
+  return freed;
 }

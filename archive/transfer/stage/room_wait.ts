@@ -9,9 +9,12 @@
  *   be coming. There are only so many of those files, so other writers cannot prolong the wait.
  */
 
+import { FsError } from "../../../fs/io/errors.ts";
 import type { Agent } from "../../agent.ts";
+import { rethrowIfFatal } from "../../base/errors.ts";
 import { readRoster } from "../../stored/state/roster.ts";
-import { type FindUnqueued, recountFor } from "../space/outlook.ts";
+import { type FindUnqueued, recountFor, type StagingNeed } from "../space/outlook.ts";
+import { freePreallocatedBytes } from "../space/preallocation.ts";
 import { type Prospect, Stall } from "../space/prospect.ts";
 import type { NoRoomError } from "../space/room.ts";
 
@@ -42,7 +45,7 @@ export class RoomWait {
   async isInVain(agent: Agent, failure: NoRoomError, isWriter: boolean): Promise<boolean> {
     const { clock, policy: { writeWaitMs } } = agent;
     const prospect = isWriter && failure.prospect.kind === "none"
-      ? await recountFor(agent, failure.need, this.findUnqueued)
+      ? await this.#lastResort(agent, failure.need)
       : failure.prospect;
     const hasProgress = prospect.kind === "coming" && await this.#isCopying(agent);
     const now = clock.now();
@@ -55,6 +58,17 @@ export class RoomWait {
     );
     this.dueAt = now + leftMs;
     return leftMs <= 0;
+  }
+
+  /** Counts again for a writer that is about to fail. If that finds too little, frees reservations. */
+  async #lastResort(agent: Agent, need: StagingNeed): Promise<Prospect> {
+    const prospect = await recountFor(agent, need, this.findUnqueued);
+    if (prospect.kind !== "none") return prospect;
+    const freed = await freePreallocatedBytes(agent, need.bytes - prospect.most, true)
+      .catch(rethrowIfFatal);
+    if (!(freed instanceof FsError)) return freed > 0 ? { kind: "uncertain" } : prospect;
+    agent.monitor.log(`warning: no preallocated space was freed for a writer: ${freed.message}`);
+    return prospect;
   }
 
   #msUntilConfirmed(prospect: Prospect, now: number): number {

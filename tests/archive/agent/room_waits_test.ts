@@ -97,6 +97,14 @@ for (const [others, start] of Object.entries(BESIDE)) {
   });
 }
 
+appendTest("an append gets the space that a closed file has reserved past its end", async (t) => {
+  const { ino } = t.rig.file("scratch/log", BLOCK);
+  t.rig.disk.edit(ino).behindEnd = HALF;
+  await t.rig.sleep(15_000);
+  assert.equal((await t.append()).errno, 0);
+  t.table.reads();
+});
+
 appendTest(
   "an append fails at once although other files are being staged without a gap",
   async (t) => {
