@@ -98,7 +98,7 @@ function needText({ proof, neededFor, uncopied, withoutRule, problems }: ImportS
     repeat: "stop its writers, and repeat the import until that finds nothing new",
     too_few_copies: "a target fails, or a copy is missing",
     holds_target: "it contains a target of this archive, or a target's key: move that elsewhere",
-    restore_point: "no restore point has its tree yet",
+    restore_point: "no restore point has its tree yet, or a target has lost that point",
     tape_save:
       "its tree is not on tape yet: the agent writes it there, as does `scoutfs archive tape save`",
     other_import: "another import needs it",

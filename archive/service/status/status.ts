@@ -33,6 +33,7 @@ import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../../stored/st
 import { lastRehearsals, type RehearsalStatus } from "../../stored/state/rehearsals.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
+import { doubtAboutPoints } from "../../stored/points/restorable.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { changedSince, lastLook } from "../../transfer/copy/ages.ts";
 import { copyCursor } from "../../stored/state/copy_cursor.ts";
@@ -249,6 +250,9 @@ async function readStatus(
   // Ask for the targets' locations only if every target answers and no copy is lacking. Resolving
   // the path of a target that does not answer would hang.
   const traits = hasAllCopies ? await targetTraits(archive, imports) : null;
+  // The volume's note of its newest point is no proof that the targets still have that point.
+  const hasPoints = imports.length > 0 && hasAllCopies && await doubtAboutPoints(archive) === null;
+  const safety = { hasAllCopies, hasLostPack, newestPoint: hasPoints ? newestPoint : null };
   const [areIgnored, unserved] = await Promise.all([
     areWaitersIgnored(archive, host),
     unservedHosts(archive),
@@ -283,7 +287,7 @@ async function readStatus(
     rules: await rulesStatus(archive),
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
-    imports: importStatuses(imports, { hasAllCopies, hasLostPack, newestPoint, targets: traits }),
+    imports: importStatuses(imports, { ...safety, targets: traits }),
     ...packs,
   };
 }

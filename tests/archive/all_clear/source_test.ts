@@ -360,6 +360,13 @@ allClear<Case>("the source can go", test, {
       rig.places.b.fault = null;
       await endsWith(rig, "can go");
     },
+    async "a target has lost the restore point"(rig) {
+      await rig.import("x.zip");
+      await endsWith(rig, "can go");
+      const { objects } = rig.places.b;
+      for (const key of objects.keys()) if (key.startsWith("catalog/")) objects.delete(key);
+      await says(rig, "restore_point");
+    },
     async "the restore point is late, or not yet on a cartridge"(rig) {
       await rig.import("x.tgz");
       await rig.copy();
