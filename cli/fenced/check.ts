@@ -21,7 +21,8 @@ import { type Found, gather, localMounts, mountsOfHost } from "../status/gather.
 import { NO_METHOD } from "../status/fence_method.ts";
 import { statusOf, unfenceableHosts } from "../status/verdict.ts";
 import { printLine } from "../terminal/output.ts";
-import { daemonRuns, NO_DAEMON } from "./daemon_process.ts";
+import { daemonPid, daemonRuns, NO_DAEMON } from "./daemon_process.ts";
+import { asRunBy } from "./environment.ts";
 import { hostTableOf, sharedSwitch } from "./host_table.ts";
 
 export function whyNotRunnable(run: string): string | null {
@@ -36,15 +37,15 @@ export function whyNotRunnable(run: string): string | null {
 
 /** Returns why the command would fail to fence the host at `ip`, or null if no reason is found. */
 export async function checkFencing(
-  { run, args }: FenceCommand,
+  command: FenceCommand,
   rid: string,
   ip: string,
 ): Promise<string | null> {
-  const check = checkOf(run), why = whyNotRunnable(run);
+  const check = checkOf(command.run), why = whyNotRunnable(command.run);
   if (why !== null || check === undefined) return why;
   let words = "";
   const status = await new FenceRunner(() => {})
-    .run({ run: check, args }, rid, ip, () => true, { onWords: (latest) => words = latest });
+    .run({ ...command, run: check }, rid, ip, () => true, { onWords: (latest) => words = latest });
   return status === 0 ? null : words || failureText(check, status, "");
 }
 
@@ -83,10 +84,11 @@ export async function checkAll(
   if (mounts.length === 0) printLine("nothing is checked: no volume is mounted on this host");
   let failures = 0;
   for (const mount of mounts) {
-    const failed = await checkVolume(
-      mount,
-      mount.fencing?.command ?? await daemonCommand().catch(asFailure),
-    );
+    const own = mount.fencing?.command;
+    const command = own
+      ? asRunBy(mount.pid, own)
+      : await daemonCommand().then((found) => found && asRunBy(daemonPid(), found), asFailure);
+    const failed = await checkVolume(mount, command);
     recordFenceChecks(mount.fsid, failed);
     failures += failed.length;
   }

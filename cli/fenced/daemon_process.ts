@@ -15,8 +15,14 @@ export const NO_DAEMON = "the daemon scoutfs-fenced does not run on this host";
  */
 const DAEMON_ARGUMENTS = /(^|[/\n])scoutfs[^/\n]*\nfenced\n((-c|--config)\n?.+\n)?$/;
 
-export const daemonRuns = (): boolean =>
-  [...Deno.readDirSync("/proc")].some(({ name }) => /^\d+$/.test(name) && isDaemon(name));
+export function daemonPid(): number | undefined {
+  const found = [...Deno.readDirSync("/proc")].find(({ name }) =>
+    /^\d+$/.test(name) && isDaemon(name)
+  );
+  return found && Number(found.name);
+}
+
+export const daemonRuns = (): boolean => daemonPid() !== undefined;
 
 function isDaemon(pid: string): boolean {
   const read = (file: string) => (readFile(`/proc/${pid}/${file}`) ?? "").replaceAll("\0", "\n");

@@ -17,6 +17,8 @@ import { gather, localMounts } from "../status/gather.ts";
 import { type Node, type Status, statusOf } from "../status/verdict.ts";
 import { UsageError } from "../terminal/command.ts";
 import { printLine } from "../terminal/output.ts";
+import { daemonPid } from "./daemon_process.ts";
+import { asRunBy } from "./environment.ts";
 
 const LOOK_MS = 250;
 
@@ -102,9 +104,9 @@ async function meansOf(mount: Mount, rehearsal: Rehearsal): Promise<Means> {
   const { fencing } = mount;
   if (fencing !== undefined && !rehearsal.isDaemonMeant) {
     if (fencing.disks !== null) return byReservation(fencing.disks, mount.rid);
-    if (fencing.command !== null) return byCommand(fencing.command);
+    if (fencing.command !== null) return byCommand(asRunBy(mount.pid, fencing.command));
   }
-  return byCommand(await rehearsal.daemonCommand());
+  return byCommand(asRunBy(daemonPid(), await rehearsal.daemonCommand()));
 }
 
 const byReservation = (paths: readonly string[], own: string): Means => ({
@@ -126,6 +128,9 @@ const byReservation = (paths: readonly string[], own: string): Means => ({
 const byCommand = (command: FenceCommand): Means => ({
   name: [command.run, ...command.args].join(" "),
   async fence({ rid, ip }) {
+    if (command.env === undefined) {
+      printLine("warning: the command gets this shell's environment, which the leader may lack");
+    }
     const runner = new FenceRunner((line) => printLine(printable(line)));
     const status = await runner.run(command, rid, ip, () => true);
     if (status === 0) return "the command reports it as fenced";

@@ -15,6 +15,8 @@ export interface FenceCommand {
   /** An executable and its arguments. */
   readonly run: string;
   readonly args: readonly string[];
+  /** The environment to run it in, instead of this process's. */
+  readonly env?: Readonly<Record<string, string>>;
 }
 
 /**
@@ -110,7 +112,7 @@ export class FenceRunner {
   }
 
   async #spawn(
-    { run, args }: FenceCommand,
+    { run, args, env = Deno.env.toObject() }: FenceCommand,
     rid: string,
     ip: string,
     { stop = new AbortController().signal, onWords = () => {}, requestDir = "" }: RunOptions,
@@ -124,8 +126,10 @@ export class FenceRunner {
       // timeout(1) kills the whole process group, itself included.
       const child = new Deno.Command("timeout", {
         args: ["-s", "KILL", `${seconds}`, ...LAUNCHER, run, ...args],
+        clearEnv: true,
         env: {
-          PATH: [Deno.env.get("PATH"), SYSTEM_PATH].filter(Boolean).join(":"),
+          ...env,
+          PATH: [env.PATH, SYSTEM_PATH].filter(Boolean).join(":"),
           SCOUTFS_FENCED_REQ_RID: rid,
           SCOUTFS_FENCED_REQ_IP: ip,
           ...requestDir && { SCOUTFS_FENCED_REQ_DIR: requestDir },
