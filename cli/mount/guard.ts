@@ -6,7 +6,7 @@
 import { accessSync, constants } from "node:fs";
 import { printable } from "../../format/text.ts";
 import { ipv4Text } from "../../format/block.ts";
-import { EADDRNOTAVAIL, EBUSY } from "../../format/errno.ts";
+import { EADDRNOTAVAIL, EBUSY, strerror } from "../../format/errno.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
 import type { Ipv4Addr } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -21,7 +21,7 @@ import { deviceNumber } from "../../fs/sys/device_number.ts";
 import { runtimeDir, stateDir } from "../../fs/sys/host_dirs.ts";
 import { closeFd } from "../../fs/sys/libc.ts";
 import { realPath } from "../../fs/sys/paths.ts";
-import { udpSocket } from "../../fs/sys/sockets.ts";
+import { formatAddr, hasAddress, udpSocket } from "../../fs/sys/sockets.ts";
 import { checkFreeSpace, openVolume, readSuperBlock, type Volume } from "../../fs/volume/open.ts";
 import { checkRoots } from "../../fs/volume/preflight.ts";
 import type { HostRecords } from "../../fs/sys/host_record.ts";
@@ -87,12 +87,12 @@ export const hasOneSlot = ({ meta }: Guarded, options: MountOptions): boolean =>
 
 /** Throws FsError unless this host has the address, and the UDP port is free. */
 export function checkCanBind(addr: Ipv4Addr): void {
-  try {
-    closeFd(udpSocket(addr));
-  } catch (e) {
-    if (!(e instanceof FsError) || e.errno !== EADDRNOTAVAIL) throw e;
-    throw new FsError(e.errno, `${e.message}; if this host has a new address, ${CHANGE_SLOT}`);
-  }
+  if (hasAddress(addr.addr)) return closeFd(udpSocket(addr));
+  throw new FsError(
+    EADDRNOTAVAIL,
+    `cannot bind to ${formatAddr(addr)}: ${strerror(EADDRNOTAVAIL)}; ` +
+      `if this host has a new address, ${CHANGE_SLOT}`,
+  );
 }
 
 /** Finds or claims the quorum slot for `server_addr`. Returns −1 if this mount is only a client. */

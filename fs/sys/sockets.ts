@@ -1,6 +1,6 @@
 /** Creates nonblocking IPv4 sockets, sets their options (cluster §9) and converts addresses. */
 
-import { EADDRNOTAVAIL, EINTR, strerror } from "../../format/errno.ts";
+import { EADDRNOTAVAIL, EINTR, ENETUNREACH, strerror } from "../../format/errno.ts";
 import type { Ipv4Addr } from "../io/env.ts";
 import { FsError } from "../io/errors.ts";
 import { closeFd, errno, libc, sysError } from "./libc.ts";
@@ -103,11 +103,17 @@ export function udpSocket(at: Ipv4Addr): number {
   return fd;
 }
 
-/** False if no socket can be bound to the address, because this host does not have it. */
+/**
+ * False if this host does not have the address. With `net.ipv4.ip_nonlocal_bind`, a socket can be
+ * bound to any address, but finds no route from one that the host lacks.
+ */
 export function hasAddress(addr: number): boolean {
   try {
-    closeFd(udpSocket({ addr, port: 0 }));
-    return true;
+    const fd = udpSocket({ addr, port: 0 });
+    const hasRoute = libc.connect(fd, sockaddr({ addr, port: 1 }), 16) === 0 ||
+      errno() !== ENETUNREACH;
+    closeFd(fd);
+    return hasRoute;
   } catch (e) {
     if (!(e instanceof FsError)) throw e;
     return e.errno !== EADDRNOTAVAIL;

@@ -69,6 +69,7 @@ const LOCAL_TROUBLE = String.raw`
 
   ip addr del 10.9.0.1/32 dev lo; ip addr add 10.9.0.7/32 dev lo
   cure='cannot bind to 10.9.0.1.*change-quorum-config'
+  says "$cure" up; echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind
   says "$cure" up; says "$cure" scoutfs status; says "$cure" scoutfs setup --check
   scoutfs change-quorum-config -F -Q 0,10.9.0.7,24700 meta; up; scoutfs status; scoutfs umount vol`;
 
