@@ -134,6 +134,8 @@ export type ToMain =
   | { is: "log"; line: string }
   /** The worker cannot begin, or cannot go on. */
   | { is: "failed"; errno: number; message: string }
+  /** The failure that follows is damage to the volume, so the mount will not be started again. */
+  | { is: "damaged" }
   /**
    * The quorum worker has bound and recorded its slot, or the fs worker has read the root inode.
    */

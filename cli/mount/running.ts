@@ -111,6 +111,7 @@ export class RunningMount {
   #failed = false;
   /** Whether somebody else has aborted the FUSE connection, as `umount -f` does. */
   #forced = false;
+  #isDamaged = false;
   /**
    * Whether the cluster may still need proof that this mount is dead, because the mount has not
    * left it cleanly. The host's record of the mount is then kept.
@@ -178,6 +179,11 @@ export class RunningMount {
       // If writes are still in flight, keep the records, as after kill -9. Only the end of the
       // process then proves that the mount has stopped.
       if (isQuiet) this.#publication.close();
+      // No later mount of this host will vouch for this one. The next leader would restart the host
+      // and meet the same damage, and the hosts would take turns at that for ever.
+      if (isQuiet && this.#failed && this.#isDamaged) {
+        await vouchFor(this.#guarded, [this.#rid], this.#log);
+      }
     }
     this.#log("unmounted");
   }
@@ -407,6 +413,9 @@ export class RunningMount {
         return startThread(m.start);
       case "failed":
         return this.#fail(name, new FsError(m.errno, m.message));
+      case "damaged":
+        this.#isDamaged = true;
+        return;
       case "aborted":
         if (this.#failed) return; // We aborted the connection ourselves.
         this.#forced = true;
