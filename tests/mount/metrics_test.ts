@@ -20,7 +20,7 @@ mountTest("a mount tells Prometheus and its tools what it does", {}, async (v) =
     }));
   };
   const before = await values();
-  await v.sh("for i in $(seq 200); do echo $i > f$i; done; sync; df . > /dev/null");
+  await v.sh("for i in $(seq 200); do echo $i > f$i; done; sync .; df . > /dev/null");
   const after = await values();
   const grew = (name: string): number => after.get(name)! - before.get(name)!;
   assert.ok(grew("scoutfs_requests_total") >= 600);
