@@ -217,10 +217,11 @@ async function serveInBackground(params: MountParams): Promise<never> {
   } catch (e) {
     const message = e instanceof Error ? e.message : String(e);
     const errno = errnoOfFailure(e) ?? EIO;
+    const isService = params.cutOffMs !== null;
+    const wasMeant = errno === EINTR || e instanceof ForcedUnmount;
+    if (isService && !wasMeant) noteFailure(params.mountpoint, message);
     if (!told) {
       toSyslog(`error: cannot mount ${params.mountpoint}: ${message}`);
-      const isService = params.cutOffMs !== null;
-      if (isService && errno !== EINTR) noteFailure(params.mountpoint, message);
       printLine(`error ${errno} ${printable(message)}`);
     }
     if (errnoOfFailure(e) === undefined) {

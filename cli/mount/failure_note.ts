@@ -1,6 +1,6 @@
 /**
- * Notes why a service could not mount its volume, so that `scoutfs status` can name the cause. The
- * error also goes to syslog, where it is easily missed.
+ * Notes why a service's mount could not start or has broken off, so that `scoutfs status` can name
+ * the cause. The error also goes to the log, where it is easily missed.
  */
 
 import { createHash } from "node:crypto";

@@ -41,7 +41,7 @@ export function whyNotMounted(volume: Definition): string[] {
   const jobs = ask("systemctl", "list-jobs", "--no-legend", "--full").said;
   const causes = [
     ...volume.unit === null ? [] : awaitedUnits(volume.unit, jobs),
-    ...missing.length > 0 || failure === undefined ? missing : [`mounting has failed: ${failure}`],
+    ...missing.length > 0 || failure === undefined ? missing : [`its mount has failed: ${failure}`],
     ...localDiskProblems(),
   ];
   const { unit } = volume;

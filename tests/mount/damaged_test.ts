@@ -6,6 +6,7 @@ import assert from "node:assert/strict";
 import { inodeKey } from "../../format/item_keys.ts";
 import { extentKey } from "../../format/items.ts";
 import { openDevice } from "../../fs/sys/device.ts";
+import { readJsonFiles } from "../../fs/sys/json_files.ts";
 import { readSuperBlock } from "../../fs/volume/open.ts";
 import { readEnded } from "../../net/ended_mounts.ts";
 import { Surgeon } from "../helpers/damage/repair_support.ts";
@@ -69,7 +70,7 @@ mountTest("blocks of two files end the mount when both free them, in words", {},
     const extent = s.value(extentKey(one!, 0, 1))!;
     assert.ok(s.replaceItem(extentKey(two!, 0, 1), extent) > 0);
   });
-  await v.mount();
+  await v.mount("", { SCOUTFS_STOP_SECONDS: "20" });
   const [pid = 0] = v.servers();
   await v.sh("truncate -s 0 one two; echo x > x; sync x; true").catch(() => "");
   await until(() => !isRunning(pid), "the mount process to end");
@@ -77,6 +78,7 @@ mountTest("blocks of two files end the mount when both free them, in words", {},
   const log = await v.log();
   assert.match(log, / error: mount ends: .* is free already; run fsck$/m);
   assert.doesNotMatch(log, / {4}at /);
+  assert.match(JSON.stringify(readJsonFiles(`${v.dir}/run/failures`)), /run fsck/);
   const meta = openDevice(v.meta, { write: false });
   const ended = readEnded(meta, readSuperBlock(meta).hdr.fsid);
   meta.close();
