@@ -56,7 +56,7 @@ type Take = (bytes: Uint8Array, isAsked: boolean) => Promise<void>;
 export class ConfigWatch implements Disposable {
   #isAsked = false;
   #previous: ConfigBytes | undefined;
-  #refused: { reading: ConfigBytes; line: string; until: number } | null = null;
+  #refused: { reading: ConfigBytes; line: string; tookMs: number; until: number } | null = null;
   #endPause = () => {};
   readonly #ask = () => {
     this.#isAsked = true;
@@ -118,12 +118,10 @@ export class ConfigWatch implements Disposable {
       const line = `the earlier configuration stays in force: ${rethrowIfFatal(e).message}`;
       // Drop the old alert, so that each new mistake is logged.
       if (!isRetry) this.monitor.drop(ALERT);
-      const now = performance.now();
-      this.#refused = {
-        reading,
-        line,
-        until: now + Math.max(RETRY_MS, restAfter(now - began, SHARE.background)),
-      };
+      // Rest long only if two tries in a row were slow. One may have waited for a node that hung.
+      const now = performance.now(), tookMs = now - began;
+      const restMs = isRetry ? restAfter(Math.min(tookMs, refused.tookMs), SHARE.background) : 0;
+      this.#refused = { reading, line, tookMs, until: now + Math.max(RETRY_MS, restMs) };
     }
   }
 }
