@@ -57,7 +57,7 @@ export interface PassOptions {
    * waiting for them to settle. While `isUrgent` is true, the pass also copies the files that are
    * written during the pass.
    */
-  readonly pressure?: Pick<Pressure, "isHigh" | "isUrgent" | "hasWriters">;
+  readonly pressure?: Pick<Pressure, "isHigh" | "isUrgent" | "hasWriters" | "lacksStagingRoom">;
 }
 
 export interface PassResult extends JobResult {
@@ -74,8 +74,12 @@ export async function copyPass(agent: Agent, options: PassOptions): Promise<Pass
     const { oldest, ...changed } = await copyChanged(agent, options, team);
     if (isOutdated(agent)) return { ...changed, progress: "more" };
     if (team?.isCalledOff()) continue;
-    const yieldsWhenFull = team !== undefined;
-    const imported = await copyImported(agent, logFailure(agent), { yieldsWhenFull });
+    const { pressure } = options;
+    const imported = await copyImported(agent, logFailure(agent), {
+      yieldsWhenFull: team !== undefined,
+      isSpaceAwaited: () =>
+        pressure !== undefined && (pressure.hasWriters || pressure.lacksStagingRoom),
+    });
     const hasCopied = agent.progress.stampedFiles > stamped;
     return {
       progress: imported.progress === "none" && hasCopied ? "some" : imported.progress,

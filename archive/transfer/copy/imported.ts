@@ -14,6 +14,8 @@ import { isOutdated } from "../../base/env.ts";
 import { Copier } from "./copier.ts";
 
 const LEAST_TURN_MS = 60_000;
+/** A turn lasts this long if programs wait for space, so that the import does not stand still. */
+const SHORT_TURN_MS = 10_000;
 const ALERT = "sources of imports";
 
 /** Returns the lowest import number, from `seq` on, that has files waiting for a copy. */
@@ -22,18 +24,21 @@ const nextImport = async (volume: Volume, seq: number): Promise<number | null> =
 
 /**
  * Copies imported files for a limited time. With `yieldsWhenFull`, it stops early if the data
- * device is above its upper watermark, since only copying other files can free space.
+ * device is above its upper watermark, since only copying other files can free space. It also
+ * does so, even within a batch, while `isSpaceAwaited` is true.
  */
 export async function copyImported(
   agent: Agent,
   tell: TellOutcome,
-  { yieldsWhenFull }: { yieldsWhenFull: boolean },
+  { yieldsWhenFull, isSpaceAwaited }: { yieldsWhenFull: boolean; isSpaceAwaited: () => boolean },
 ): Promise<JobResult> {
   const { volume, clock, policy, progress } = agent, began = clock.now();
   let nr = await nextImport(volume, 0);
   if (nr === null) return NOTHING_DONE;
   const copied = progress.stampedFiles, turnMs = Math.max(policy.settleMs, LEAST_TURN_MS);
-  const isOver = () => Math.abs(clock.now() - began) >= turnMs || isOutdated(agent);
+  const isOver = () =>
+    Math.abs(clock.now() - began) >= (isSpaceAwaited() ? SHORT_TURN_MS : turnMs) ||
+    isOutdated(agent);
   let isFull = false, away: string | null = null;
   await using copier = new Copier(agent, tell, isOver);
   const mustEnd = () => isOver() || isFull || copier.packs.areAllBlocked;

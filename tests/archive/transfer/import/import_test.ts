@@ -1,6 +1,8 @@
 /** Imports from a real directory into a model volume, and all that can happen before the copy. */
 
 import assert from "node:assert/strict";
+import { agentOf } from "../../../../archive/agent.ts";
+import { copyPass } from "../../../../archive/transfer/copy/copy_pass.ts";
 import { setImmediate } from "node:timers/promises";
 import { SourceAwayError } from "../../../../archive/base/errors.ts";
 import { forgetImports } from "../../../../archive/transfer/import/import.ts";
@@ -91,6 +93,20 @@ Deno.test("what users write is copied between the turns of a long import", async
   await rig.once();
   assert.ok(leftAtItsStamp! > 0);
   assert.deepEqual(originsOn(rig), []);
+});
+
+Deno.test("an import's turn ends early when a program waits for space", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir src; for i in $(seq 12); do head -c 300000 /dev/urandom >src/$i; done");
+  await rig.import();
+  const pressure = { isHigh: false, isUrgent: false, hasWriters: false, lacksStagingRoom: false };
+  rig.step = (what) => {
+    if (!/store packs/.test(what)) return;
+    rig.now += 4_000;
+    pressure.lacksStagingRoom = true;
+  };
+  await copyPass(agentOf(await rig.archive()), { settleMs: 0, retriesAll: false, pressure });
+  assert.ok(originsOn(rig).length > 0 && originsOn(rig).length < 12);
 });
 
 Deno.test("a changed source file gives an error, and a repeated import its new contents", async () => {
