@@ -155,6 +155,7 @@ export class Forecaster {
     const backlogSeq = async () => old?.backlog?.seq ?? await volume.committedSeq();
     const hasGained = await blocked.follow(reports, { room, slowBelow }, backlogSeq);
     const backlog = agent.progress.backlog = blocked.backlog;
+    agent.progress.noteWriters(blocked.isOn);
     const hasProgress = isCopying || hasGained || (hasFreed && backlog === null);
     const hasNoWork = this.#hasFoundNothing || total - free <= above * total;
     if (hasProgress || hasNoWork) this.#stall.reset();

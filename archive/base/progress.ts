@@ -16,6 +16,14 @@ export interface CopiedFile {
   readonly freeableBytes: number;
 }
 
+/**
+ * While nothing is released, only so many versions of one file count as steps toward room. A file
+ * that changes more often than it can be copied would otherwise keep writers waiting for ever.
+ */
+const MOST_VERSIONS = 2;
+/** The most files whose versions are remembered. */
+const MOST_FILES = 100_000;
+
 export class AgentProgress {
   /** The counters from `readBytes` to `badCopies` are totals since the volume was opened. */
   readBytes = 0;
@@ -69,6 +77,11 @@ export class AgentProgress {
    */
   hasRequests = false;
   readonly outages = new Outages();
+  /**
+   * The data_seqs of the versions that were worked on, by inode, since writers became blocked or
+   * `releasedBytes` last changed. Null while no writer is blocked.
+   */
+  #versions: { releasedBytes: number; byIno: Map<number, number[]> } | null = null;
 
   /**
    * Whether the mount is known to have been idle since the caller read `changes` from this object.
@@ -82,8 +95,26 @@ export class AgentProgress {
     const brings = backlog === null ||
       !this.openForWriting.has(ino) &&
         freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
-    if (!brings) return;
+    if (!brings || this.#keepsChanging(ino, dataSeq)) return;
     this.stepsTowardRoom++;
     this.workingOn = { ino, dataSeq };
+  }
+
+  noteWriters(areBlocked: boolean): void {
+    if (areBlocked) this.#versions ??= { releasedBytes: this.releasedBytes, byIno: new Map() };
+    else this.#versions = null;
+  }
+
+  #keepsChanging(ino: number, dataSeq: number): boolean {
+    if (this.#versions === null) return false;
+    const { releasedBytes, byIno } = this.#versions;
+    if (releasedBytes !== this.releasedBytes || byIno.size > MOST_FILES) {
+      this.#versions = { releasedBytes: this.releasedBytes, byIno: new Map() };
+    }
+    const known = this.#versions.byIno.get(ino) ?? [];
+    if (known.includes(dataSeq)) return false;
+    if (known.length === MOST_VERSIONS) return true;
+    this.#versions.byIno.set(ino, [...known, dataSeq]);
+    return false;
   }
 }

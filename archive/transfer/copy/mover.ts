@@ -68,7 +68,9 @@ export class Mover {
 
   async #copy(copier: Copier, job: CopyJob): Promise<void> {
     const { agent } = this, { files } = await survey(agent, inodesOf(job));
-    agent.progress.backlog = (await readSpaceState(agent)).forecast?.backlog ?? null;
+    const { forecast } = await readSpaceState(agent);
+    agent.progress.backlog = forecast?.backlog ?? null;
+    agent.progress.noteWriters(forecast?.needs !== undefined);
     const isHere = (name: string) => !(agent.targets.get(name) instanceof ElsewhereTarget);
     const ours = files.filter((file) =>
       file.info.dataSeq <= job.seq && file.info.offlineBlocks === 0 &&
