@@ -83,23 +83,26 @@ Deno.test("a bucket whose credentials_command hangs fails at once, and names the
   assert.deepEqual(await first, []);
 });
 
-Deno.test("a bucket that is an import's source is not asked for each file either", async () => {
-  await using server = new FaultyS3();
-  using dir = temporary();
-  const credentials = `${dir.path}/keys`;
-  Deno.writeTextFileSync(credentials, "ID:SECRET");
-  using source = new BucketReader({ s3: `${server.endpoint}/old`, credentials }, ENV);
-  server.fault = () => new Response(null, { status: 504 });
-  const read = (path: string) =>
-    assert.rejects(source.open({ path, identity: "1", size: 9 }).read(new Uint8Array(9), 0), {
-      name: "SourceAwayError",
-    });
-  const gets = () => server.ops.filter((op) => op === "GET").length;
-  await until(async () => gets() === (await read("a"), gets()));
-  const before = gets();
-  for (const path of "bcd") await read(path);
-  assert.equal(gets(), before);
-});
+for (const status of [504, 503]) {
+  Deno.test(`a source's bucket behind a gateway that says ${status} is not asked for each file`, async () => {
+    await using server = new FaultyS3();
+    using dir = temporary();
+    const credentials = `${dir.path}/keys`;
+    Deno.writeTextFileSync(credentials, "ID:SECRET");
+    using source = new BucketReader({ s3: `${server.endpoint}/old`, credentials }, ENV);
+    server.fault = () =>
+      new Response("<html>", { status, headers: { "content-type": "text/html" } });
+    const read = (path: string) =>
+      assert.rejects(source.open({ path, identity: "1", size: 9 }).read(new Uint8Array(9), 0), {
+        name: "SourceAwayError",
+      });
+    const gets = () => server.ops.filter((op) => op === "GET").length;
+    await until(async () => gets() === (await read("a"), gets()));
+    const before = gets();
+    for (const path of "bcd") await read(path);
+    assert.equal(gets(), before);
+  });
+}
 
 /** Mounts a FUSE filesystem that nobody serves. Its calls hang until the result is disposed of. */
 async function hanging(path: string): Promise<AsyncDisposable> {

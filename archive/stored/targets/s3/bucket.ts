@@ -89,6 +89,7 @@ export class S3Target implements RemovableTarget {
     const upload = this.upload(key, source).finally(() => this.#storing.delete(key));
     this.#storing.set(key, upload);
     await upload;
+    this.connection.noteStored();
     // Ignore a failed sweep: the object is stored, even if our credentials may not abort uploads.
     if (source.size > PART_BYTES) await this.#sweep().catch(() => {});
   }

@@ -102,12 +102,13 @@ export class RequestError extends TargetError {
     readonly status: number,
     /** Whether the failure may concern only the object that was being read (../scope.ts). */
     readonly mayBeOfObject: boolean,
+    isUnanswered: boolean,
   ) {
     super(
       target,
       code === "NoSuchKey" || code === "NoSuchVersion" ? "missing" : "unavailable",
       message,
-      NO_ANSWER.includes(status),
+      isUnanswered,
     );
   }
 }
@@ -132,7 +133,9 @@ const statusOf = (e: Error): number =>
  * effect.
  */
 export const isUnanswered = (e: Error): boolean =>
-  !(e instanceof TargetError) && NO_ANSWER.includes(statusOf(e));
+  !(e instanceof TargetError) &&
+  // A load balancer sends 503 with a web page when no server behind it answers.
+  (NO_ANSWER.includes(statusOf(e)) || statusOf(e) === 503 && isFromProxy(e));
 
 const headersOf = (e: Error): Readonly<Record<string, string>> =>
   (e as { $response?: { headers?: Record<string, string> } }).$response?.headers ?? {};
@@ -195,6 +198,11 @@ export class S3Connection implements Disposable {
   #client: S3 | null = null;
   readonly #keys = new KeyCache(this);
   readonly #noted = new Set<string>();
+  /**
+   * Whether throttling has outlasted a request's patience, and nothing was stored since. Requests
+   * then do not wait for minutes again, because the packs for other targets wait behind them.
+   */
+  #isRefusing = false;
 
   constructor(
     readonly name: string,
@@ -269,6 +277,11 @@ export class S3Connection implements Disposable {
     if (this.#noted.size < this.#noted.add(subject).size) this.note(line);
   }
 
+  /** Called when an object has been stored, which shows that the server accepts writes. */
+  noteStored(): void {
+    this.#isRefusing = false;
+  }
+
   /**
    * Runs `attempt`, and retries it after temporary failures. A `TargetError` from `attempt` is
    * never retried.
@@ -291,7 +304,8 @@ export class S3Connection implements Disposable {
         return await attempt(this.#client ??= this.#connect());
       } catch (e) {
         if (e instanceof TargetError || !(e instanceof Error)) throw e;
-        if (outlastsThrottling && isThrottling(e) && throttledMs < THROTTLING.totalMs) {
+        this.#isRefusing ||= throttledMs >= THROTTLING.totalMs;
+        if (outlastsThrottling && isThrottling(e) && !this.#isRefusing) {
           throttledMs += await this.#backOff(key, throttledMs);
           pauses = [...this.retryLimits.pausesMs];
           continue;
@@ -375,7 +389,15 @@ export class S3Connection implements Disposable {
     const code = verb.startsWith("list") && e.name === "NoSuchKey" ? "NotFound" : e.name;
     const line = `cannot ${verb} ${this.address.url}${key}: ${why.slice(0, LONGEST_REASON)}`;
     const message = advice ? `${line}; ${advice}` : line;
-    return new RequestError(this.name, message, code, statusOf(e), canComeFromObject(verb, e));
+    const isOfObject = canComeFromObject(verb, e), status = statusOf(e);
+    return new RequestError(
+      this.name,
+      message,
+      code,
+      status,
+      isOfObject,
+      status === 0 || isUnanswered(e),
+    );
   }
 
   #certificates(): string[] {

@@ -367,6 +367,19 @@ faultTest("an upload outlasts minutes of throttling at each step", {}, async (se
   assert.equal(server.uploads.size, 0);
 });
 
+faultTest("a bucket that refuses writes costs minutes only once", {}, async (server, target) => {
+  const msOfFailure = async () => {
+    const began = clock.ms;
+    await assert.rejects(target.store("packs/a", twoParts), unavailable(/SlowDown/));
+    return clock.ms - began;
+  };
+  throttle(server, isLastPart, Infinity);
+  assert.ok(await msOfFailure() >= 600_000);
+  assert.ok(await msOfFailure() < 10_000);
+  await target.store("packs/small", sourceOf(SMALL));
+  assert.ok(await msOfFailure() >= 600_000);
+});
+
 faultTest("after a conflict an upload begins anew", {}, async (server, target) => {
   let conflicts = 0, rival = () => {};
   server.fault = ({ op }) => {
