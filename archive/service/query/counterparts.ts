@@ -13,7 +13,6 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { DamageError, rethrowIfFatal } from "../../base/errors.ts";
-import { readLabelling } from "../../stored/catalog/documents.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { PackReader } from "../../stored/copies/pack_reader.ts";
@@ -25,6 +24,7 @@ import { clipped, MAX_RANGES } from "../../stored/pack/sparse_map.ts";
 
 import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import { requireOwned } from "../../stored/state/ownership.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import type { PieceWithRanges } from "../../transfer/read/original.ts";
@@ -57,7 +57,7 @@ export interface NoCounterpart {
  */
 class PackPresence {
   readonly #absences = new Map<string, string | null>();
-  readonly #labelled = new Map<string, boolean>();
+  readonly #owned = new Map<string, boolean>();
 
   constructor(
     private readonly copies: Copies,
@@ -122,25 +122,23 @@ class PackPresence {
     const failure = await new PackReader(this.copies).requireCopy(record, name).catch(
       rethrowIfFatal,
     );
-    if (failure === undefined && await this.#showsLabel(name)) return null;
+    if (failure === undefined && await this.#isOwned(name)) return null;
     return failure instanceof DamageError
       ? `its copy on ${name} is bad or missing`
       : `target ${name} cannot confirm its copy now`;
   }
 
   /**
-   * Whether the target's label can be read, which shows that we have the encryption key. Checking a
-   * pack's size does not show that, because the size can be known without the key, as in cold
-   * storage.
+   * Whether the target's label shows that it is this volume's, and the place that had this name. A
+   * pack's size does not show that, since another target has packs of the same names. Nor does it
+   * show that we have the encryption key.
    */
-  async #showsLabel(name: string): Promise<boolean> {
-    if (!this.#labelled.has(name)) {
-      const found = await readLabelling(this.copies.archive.targets.get(name)!).catch(
-        rethrowIfFatal,
-      );
-      this.#labelled.set(name, !(found instanceof FsError) && found.label !== null);
+  async #isOwned(name: string): Promise<boolean> {
+    if (!this.#owned.has(name)) {
+      const found = await requireOwned(this.copies.archive, name).catch(rethrowIfFatal);
+      this.#owned.set(name, !(found instanceof FsError));
     }
-    return this.#labelled.get(name)!;
+    return this.#owned.get(name)!;
   }
 
   async #withRanges(ino: number, pieces: readonly Piece[]): Promise<readonly PieceWithRanges[]> {

@@ -245,7 +245,8 @@ async function readStatus(
   const { hasLostPack, ...packs } = await packStatus(archive);
   const newestPoint = await newestPointTime(archive);
   const lacking = incompletePacks + packs.endangered.files + packs.offline.withoutCopy;
-  const hasAllCopies = lacking === 0 &&
+  const rules = await rulesStatus(archive);
+  const hasAllCopies = lacking === 0 && rules.areApplied && rules.held.files === 0 &&
     targets.every(({ problem, state }) => problem === null && state !== "went back");
   // Ask for the targets' locations only if every target answers and no copy is lacking. Resolving
   // the path of a target that does not answer would hang.
@@ -284,7 +285,7 @@ async function readStatus(
     stageRequests,
     incompletePacks,
     unreadPacks,
-    rules: await rulesStatus(archive),
+    rules,
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
     imports: importStatuses(imports, { ...safety, targets: traits }),

@@ -69,10 +69,11 @@ export class Chain {
 
   /**
    * Reads the head of the tip that the volume has noted for the target, and changes nothing. Throws
-   * if the target cannot be read, or no longer has that head.
+   * if the target is not this volume's, cannot be read, has no point yet, or has lost that head.
    */
   static async requireTip(archive: Archive, name: string): Promise<void> {
-    const key = `chain.${await archive.home.get(`target.${name}`)}` as const;
+    const key = `chain.${await requireOwned(archive, name)}` as const;
+    if (await Chain.tipOf(archive, name) === null) throw new DamageError("it has none yet");
     const read = async () =>
       await new Chain(archive, archive.targets.get(name)!, key, await archive.home.get(key))
         .#heads().next();

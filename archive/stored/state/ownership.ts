@@ -16,7 +16,7 @@ import { NEWEST_FORMAT } from "../../base/format.ts";
 import { type Label, type Labelling, LABELS, POINTS, readLabelling } from "../catalog/documents.ts";
 import { hasObject } from "../catalog/objects.ts";
 import { type ArchiveEnv, newId } from "../../base/env.ts";
-import { isTargetFailure, TargetError } from "../../base/errors.ts";
+import { isTargetFailure, rethrowIfFatal, TargetError } from "../../base/errors.ts";
 import type { Target } from "../../base/target.ts";
 import { type Archive, Home, PREFIX, setRootOnly } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
@@ -129,6 +129,12 @@ async function requireOwnCatalog(archive: Archive): Promise<void> {
 const samePlace = (target: Target, other: string): TargetError =>
   foreign(target, `it is the same place as target ${other}, or a copy of it`);
 
+const otherPlace = (target: Target): TargetError =>
+  foreign(
+    target,
+    "it is not the place that had this name: if that is intended, run `scoutfs archive init`",
+  );
+
 const damagedLabel = (target: Target): TargetError =>
   foreign(target, "its label is damaged: if it is this volume's, run `scoutfs archive adopt`");
 
@@ -172,13 +178,27 @@ async function requireLabelled(archive: Archive, target: Target, id: string | nu
     throw foreign(target, `it has no label: is it mounted? ${advice}`);
   }
   await requireOwnLabel(archive, target, label);
-  if (label.target !== id) {
-    const advice = "if that is intended, run `scoutfs archive init`";
-    throw foreign(target, `it is not the place that had this name: ${advice}`);
-  }
+  if (label.target !== id) throw otherPlace(target);
   // Refuse a label with an outdated format. An older agent would accept that label, although it
   // cannot read the newer stamps, and would then remove packs that those stamps still need.
   if (label.format < await archive.home.format()) throw outdatedLabel(target, label);
+}
+
+/**
+ * Throws if a target's label shows that it is another of the archive's targets. Its packs would then
+ * pass for copies that do not exist. This demands less than `requireOwned`: it ignores a target whose
+ * label cannot be read, and who owns the target.
+ */
+export async function requireNoMixUp({ targets, home }: Archive): Promise<void> {
+  const ids = await home.targetIds(targets.keys()), known = [...ids.values()];
+  if (known.length < 2) return;
+  await Promise.all(
+    targets.values().map(async (target) => {
+      const found = await readLabelling(target).catch(rethrowIfFatal);
+      const id = found instanceof FsError ? undefined : found.label?.target;
+      if (id && id !== ids.get(target.name) && known.includes(id)) throw otherPlace(target);
+    }),
+  );
 }
 
 /**

@@ -55,7 +55,7 @@ export type Need =
 
 /** The facts about the whole archive that matter to every import's status. */
 export interface ArchiveSafety {
-  /** True if no pack lacks a copy, and no target is failing. */
+  /** True if no pack lacks a copy that the present rules ask for, and no target is failing. */
   readonly hasAllCopies: boolean;
   /**
    * True if some pack is lost. An imported file that was copied and then removed from the volume

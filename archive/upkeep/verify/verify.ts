@@ -17,6 +17,7 @@ import { type CopyFinding, type CopyResult, PackRepair } from "./repair.ts";
 import { inspectCatalog, repairCatalog } from "./repair_catalog.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { lossOn } from "../../stored/state/losses.ts";
+import { requireNoMixUp } from "../../stored/state/ownership.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { copyQueued } from "../../transfer/copy/copy_pass.ts";
@@ -149,6 +150,7 @@ export async function verify(
   tell: (finding: CopyFinding) => void,
 ): Promise<void> {
   const agent = agentOf(archive), { dryRun, roots } = options, lost: PackRepair[] = [];
+  await requireNoMixUp(archive);
   const report = async (packRepair: PackRepair) => {
     const { findings, record: { id, targets } } = packRepair;
     if (packRepair.hasNoWholeCopy) await assessLoss(packRepair);

@@ -214,6 +214,10 @@ allClear<Case>("compare: equal", cardTest, {
   },
   host: {
     "a target is not mounted": refusedAfter((_, rig) => rig.places.b.fault = "unmounted", /unsafe/),
+    "one target's path shows the other's disk": refusedAfter(
+      (_, { places: { a, b } }) => a.objects.forEach((bytes, key) => b.objects.set(key, bytes)),
+      /target b cannot confirm its copy/,
+    ),
     "a target gives the sizes of its packs, but not its label": refusedAfter(
       (_, { places: { b } }) => b.objects.delete("labels/0000000001"),
       /target b cannot confirm its copy/,

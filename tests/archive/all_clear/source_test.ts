@@ -367,6 +367,21 @@ allClear<Case>("the source can go", test, {
       for (const key of objects.keys()) if (key.startsWith("catalog/")) objects.delete(key);
       await says(rig, "restore_point");
     },
+    async "a catalog target has no restore point of this era"(rig) {
+      await rig.import("x.zip");
+      await endsWith(rig, "can go");
+      const { home } = await rig.archive(), key = `chain.${await home.get("target.b")}` as const;
+      await home.set(key, { ...(await home.get(key))!, era: 0 });
+      await says(rig, "restore_point");
+    },
+    async "a rule asks for a copy that the keeper has not made yet"(rig) {
+      rig.set({ rules: [rule("", ["a"])] });
+      await rig.import("x.zip");
+      await endsWith(rig, "can go");
+      rig.set({ rules: [rule("", ["a", "b"])] });
+      await says(rig, "too_few_copies");
+      await endsWith(rig, "can go");
+    },
     async "the restore point is late, or not yet on a cartridge"(rig) {
       await rig.import("x.tgz");
       await rig.copy();

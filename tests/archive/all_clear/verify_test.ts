@@ -13,7 +13,9 @@ adminTest(
   refused 'nothing was verified' archive verify --online
   archive run --once; echo data >$MNT/new
   refused 'nothing was verified' archive verify $MNT/empty
-  rm -r vault/packs
+  mv vault aside; ln -s nas vault
+  fails 1 'vault.*not the place' archive verify $MNT/old
+  rm vault; mv aside vault; rm -r vault/packs
   refused 'target vault: pack .* is missing' archive rehearse
   archive verify 2>notes; has "$(<notes)" 'no copy yet, and were not checked: 1'
   archive rehearse
