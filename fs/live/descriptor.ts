@@ -33,7 +33,7 @@ import {
 } from "../sys/system_calls.ts";
 import { decodeStatx, type Stat, STATX_BYTES, STATX_FIELDS, STATX_FLAGS } from "./stat.ts";
 
-const XATTR_REPLACE = 2;
+const XATTR_REPLACE = 2, PATH_MAX = 4096;
 /** The kernel's size limit for an attribute's value, and for a list of names. */
 const XATTR_BYTES = 65536;
 
@@ -90,10 +90,15 @@ function checked(opened: Opened): Opened {
 export async function openPath(path: string, options: OpenOptions): Promise<Opened> {
   const { flags = O_RDONLY, blocking, onHint } = options;
   const calls = blocking ? callHere : (await import("../sys/call_threads.ts")).callInThread;
+  return { ...await openWith(calls, path, flags), onHint };
+}
+
+/** Opens `path` with `calls`, which then make all calls on the descriptor too. */
+export async function openWith(calls: SystemCalls, path: string, flags: number): Promise<Opened> {
   const fd = hasNul(path)
     ? -EINVAL
     : await calls("openat", [AT_FDCWD, path, flags | O_CLOEXEC, 0o600]);
-  return checked({ fd, path, calls, onHint });
+  return checked({ fd, path, calls, onHint: undefined });
 }
 
 export class Descriptor implements AsyncDisposable {
@@ -115,6 +120,13 @@ export class Descriptor implements AsyncDisposable {
    */
   get procPath(): string {
     return `/proc/self/fd/${this.fd}`;
+  }
+
+  /** Returns this inode's absolute path, without symbolic links. */
+  async realPath(): Promise<string> {
+    const bytes = new Uint8Array(PATH_MAX);
+    const length = await this.call("readlinkat", AT_FDCWD, this.procPath, bytes, bytes.length);
+    return textOfBytes(bytes.subarray(0, length));
   }
 
   /**

@@ -37,11 +37,20 @@ function work(w: BigInt64Array, port: { postMessage(result: number): void }): vo
     while (Atomics.wait(w, 7, 0n) !== "not-equal");
     if (Atomics.exchange(w, 7, 0n) < 0n) return;
     const result = Number(c.syscall(w[0], w[1], w[2], w[3], w[4], w[5], w[6]));
-    port.postMessage(result < 0 ? -errno[0] : result);
+    w[9] = BigInt(result < 0 ? -errno[0] : result);
+    if (Atomics.exchange(w, 8, 0n) === 1n) Atomics.notify(w, 8);
+    else port.postMessage(Number(w[9]));
   }
 }
 /** ORDER is the index of the word after the call's number and arguments. It holds CALL or END. */
 const ORDER = 7, CALL = 1n, END = -1n;
+/**
+ * The word at AWAITED is 1 while the caller blocks for the result. Whichever side resets it decides
+ * whether the caller takes the result from the word at RESULT, or gets it in a message.
+ */
+const AWAITED = 8, RESULT = 9;
+/** `callInThreadBriefly` blocks for this long. */
+const BRIEF_MS = 1;
 const SOURCE = `import { parentPort, workerData } from "node:worker_threads";
 (${work})(workerData, parentPort);`;
 
@@ -64,7 +73,7 @@ let threads = 0, isStarting = false, isWatching = false, lastBegun = 0;
 let lastAllBusy = 0;
 
 class Thread {
-  readonly #words = new BigInt64Array(new SharedArrayBuffer(8 * 8));
+  readonly #words = new BigInt64Array(new SharedArrayBuffer(8 * (RESULT + 1)));
   readonly #worker = new Worker(new URL(`data:text/javascript,${encodeURIComponent(SOURCE)}`), {
     workerData: this.#words,
   });
@@ -79,7 +88,7 @@ class Thread {
     if (++threads > KEPT_THREADS) this.#endWhenSpare();
   }
 
-  begin(call: Call): void {
+  begin(call: Call, blockMs = 0): void {
     try {
       call.held = encodeCall(this.#words, call.name, call.args);
     } catch (e) {
@@ -87,10 +96,21 @@ class Thread {
       return call.reject(e);
     }
     this.#call = call;
+    Atomics.store(this.#words, AWAITED, blockMs > 0 ? 1n : 0n);
     this.#tell(CALL);
+    if (blockMs > 0 && this.#returnsWithin(blockMs)) {
+      this.#call = null;
+      idle.push(this);
+      return call.resolve(Number(Atomics.load(this.#words, RESULT)));
+    }
     this.#worker.ref();
     lastBegun = performance.now();
     if (idle.length === 0) lastAllBusy = lastBegun;
+  }
+
+  #returnsWithin(ms: number): boolean {
+    Atomics.wait(this.#words, AWAITED, 1n, ms);
+    return Atomics.exchange(this.#words, AWAITED, 0n) === 0n;
   }
 
   #tell(order: bigint): void {
@@ -138,3 +158,14 @@ export const callInThread: SystemCalls = (name, args) =>
     queue.push({ name, args, resolve, reject });
     dispatch();
   });
+
+/**
+ * Like `callInThread`, but blocks the event loop for a moment. That makes a quick call several times
+ * cheaper, and suits a program that makes many calls one after another.
+ */
+export const callInThreadBriefly: SystemCalls = (name, args) =>
+  idle.length === 0
+    ? callInThread(name, args)
+    : new Promise((resolve, reject) =>
+      idle.pop()!.begin({ name, args, resolve, reject }, BRIEF_MS)
+    );

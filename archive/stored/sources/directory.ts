@@ -22,7 +22,7 @@ import {
   SEEK_HOLE,
 } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { Descriptor, nullFor, openPath } from "../../../fs/live/descriptor.ts";
+import { Descriptor, nullFor } from "../../../fs/live/descriptor.ts";
 import { LiveFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import type { Range } from "../../../fs/live/volume.ts";
@@ -99,9 +99,7 @@ export class DirectoryReader implements SourceReader {
     const open = async () => {
       const flags = O_PATH | O_DIRECTORY | O_NOFOLLOW;
       if (path !== "") return new Descriptor(await this.#openAt(path, flags));
-      const root = await openPath("/", { flags, blocking: true });
-      const calls = this.calls.callsFrom(root.fd, this.address.directory);
-      return new Descriptor({ ...root, calls });
+      return new Descriptor(await this.calls.openToRead(this.address.directory));
     };
     if (!this.#directories.has(path)) this.#directories.set(path, open());
     return this.#directories.get(path)!;

@@ -68,6 +68,9 @@ const below = (dir: string, name: string): string => dir === "" ? name : `${dir}
 const kindOf = ({ mode, links }: Stat): EntryKind =>
   (mode & S_IFMT) === S_IFDIR ? "directory" : links > 1 ? "linked" : "single";
 
+/** A listing ends if the whole source is silent, since all its other names would fail too. */
+const isWhollyAway = (e: unknown): boolean => e instanceof SourceAwayError && !e.isPartial;
+
 export class DirectoryListing implements SourceListing {
   readonly name: string;
   readonly scope: string;
@@ -82,7 +85,7 @@ export class DirectoryListing implements SourceListing {
   /**
    * The listing closes `root` when it is disposed of. `volumeDevice` is the device number of the
    * mount that receives the import. That mount is not listed. Nor are the mounts in `silent`, which
-   * says by their paths why they cannot be read: any call on them would hang.
+   * says by their paths why they cannot be read: any call on them would fail.
    */
   constructor(
     private readonly root: Descriptor,
@@ -218,7 +221,7 @@ export class DirectoryListing implements SourceListing {
       return digest.finish();
     } catch (e) {
       // Without a digest the caller lists the directory with `entries`, which reports the error.
-      if (e instanceof FsError && !(e instanceof SpoolError)) return null;
+      if (e instanceof FsError && !(e instanceof SpoolError) && !isWhollyAway(e)) return null;
       throw e;
     }
   }
@@ -233,8 +236,9 @@ export class DirectoryListing implements SourceListing {
   }
 
   #failure(path: string, e: unknown) {
-    if (!(e instanceof FsError)) throw e;
-    return this.#problem(path, `it cannot be read: ${errnoText(e.errno)}`);
+    if (!(e instanceof FsError) || isWhollyAway(e)) throw e;
+    const why = e instanceof SourceAwayError ? e.message : errnoText(e.errno);
+    return this.#problem(path, `it cannot be read: ${why}`);
   }
 
   async #describe(inode: Descriptor, stat: Stat, path: string): Promise<SourceEntry> {

@@ -1,5 +1,5 @@
 /**
- * Calls `statx` on all entries of a directory, in the calling thread and with reused buffers.
+ * Calls `statx` on all entries of a directory, with reused buffers.
  * `Descriptor.stat` allocates new buffers for each call, which costs several times as much as the
  * call itself.
  *
@@ -8,7 +8,6 @@
 
 import { setImmediate } from "node:timers/promises";
 import { textOfBytes } from "../../../format/text.ts";
-import { errnoError } from "../../../fs/io/errors.ts";
 import type { Descriptor } from "../../../fs/live/descriptor.ts";
 import { DIRENT_LENGTH, DIRENT_NAME, isName } from "../../../fs/live/names.ts";
 import {
@@ -18,7 +17,6 @@ import {
   STATX_FIELDS,
   STATX_FLAGS,
 } from "../../../fs/live/stat.ts";
-import { callHere } from "../../../fs/sys/system_calls.ts";
 
 /**
  * After this many entries, yield to the event loop, so that signals and the progress display are
@@ -41,12 +39,10 @@ export class EntryStats {
     const entries = this.#entries, statx = this.#statx;
     for (let end; (end = await dir.call("getdents64", dir.fd, entries, entries.length)) > 0;) {
       for (let at = 0; at < end; at += this.#view.getUint16(at + DIRENT_LENGTH, true)) {
-        // `bytes` can be passed as a C string, because the kernel's NUL follows it in the buffer.
         const bytes = entries.subarray(at + DIRENT_NAME, entries.indexOf(0, at + DIRENT_NAME));
         const name = textOfBytes(bytes);
         if (!isName(name) || isLeftOut(name)) continue;
-        const result = await callHere("statx", [dir.fd, bytes, STATX_FLAGS, STATX_FIELDS, statx]);
-        if (result < 0) throw errnoError(-result);
+        await dir.call("statx", dir.fd, name, STATX_FLAGS, STATX_FIELDS, statx);
         onEntry(name, decodeStatx(statx));
         if (++this.#count % ENTRIES_PER_PAUSE === 0) await setImmediate();
       }

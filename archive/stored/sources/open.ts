@@ -8,9 +8,8 @@ import { dirname, relative, resolve } from "node:path";
 import { EINVAL } from "../../../format/errno.ts";
 import { O_DIRECTORY, O_PATH, S_IFDIR, S_IFMT, S_IFREG } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { type LiveFile, openFile } from "../../../fs/live/file.ts";
+import { LiveFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
-import { realPath } from "../../../fs/sys/paths.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { rethrowIfFatal, SourceAwayError } from "../../base/errors.ts";
 import {
@@ -69,14 +68,11 @@ const READ_BYTES = 256 << 10;
 
 type ListingEnv = Pick<ArchiveEnv, "spool" | "monitor" | "signal">;
 
-async function statOf(path: string): Promise<Stat> {
-  await using file = await openFile(path, { flags: O_PATH, blocking: true });
-  return await file.stat();
-}
+const open = async (path: string, flags: number, calls = SOURCE_CALLS): Promise<LiveFile> =>
+  new LiveFile(await calls.openToList(path, flags));
 
-/** Opens a directory. O_DIRECTORY makes the kernel mount an idle automount. */
-const openDirectory = (path: string): Promise<LiveFile> =>
-  openFile(path, { flags: O_PATH | O_DIRECTORY, blocking: true });
+/** The flags for opening a directory. O_DIRECTORY makes the kernel mount an idle automount. */
+const TO_ENTER = O_PATH | O_DIRECTORY;
 
 const identityOf = async (file: LiveFile, stat: Stat): Promise<FileIdentity> =>
   await fileIdentityOf(stat, await filesystemOf(file), () => headOf(file));
@@ -101,22 +97,29 @@ export async function listLocal(
   options: LocalOptions,
 ): Promise<SourceListing> {
   const { volumeDevice, calls = SOURCE_CALLS } = options;
+  const files: string[] = [];
   for (const path of given) {
     await silentPartsOf(resolve(path), calls);
-    const stat = await statOf(path), { device, mode } = stat, type = mode & S_IFMT;
+    await using followed = await open(path, O_PATH, calls);
+    const real = await followed.realPath();
+    await using inode = await open(real, O_PATH, calls);
+    const { device, mode } = await inode.stat(), type = mode & S_IFMT;
     const refusal = (why: string) => new FsError(EINVAL, `${path}: ${why}`);
     if (device === volumeDevice) throw refusal("a source must lie outside the volume");
-    if (type === S_IFREG) continue;
+    if (type === S_IFREG) {
+      files.push(real);
+      continue;
+    }
     if (type !== S_IFDIR) throw refusal("it is neither a directory nor a tar file");
     if (given.length > 1) throw refusal("give one directory, or only tar files");
-    const directory = realPath(path), silent = await silentPartsOf(directory, calls);
+    const silent = await silentPartsOf(real, calls);
     await using stack = new AsyncDisposableStack();
-    const root = stack.use(await openDirectory(directory)),
-      address = await addressOf(directory, root);
+    const root = stack.use(await open(real, TO_ENTER, calls)),
+      address = await addressOf(real, root);
     stack.move();
     return new DirectoryListing(root, address, volumeDevice, silent);
   }
-  return await listTarFiles(env, given.map((path) => realPath(path)), options);
+  return await listTarFiles(env, files, options);
 }
 
 async function listTarFiles(env: ListingEnv, paths: readonly string[], options: StreamOptions) {
@@ -124,7 +127,7 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
   while (directory !== "/" && !paths.every((path) => path.startsWith(`${directory}/`))) {
     directory = dirname(directory);
   }
-  await using dir = await openDirectory(directory);
+  await using dir = await open(directory, TO_ENTER);
   const others = paths.length - 1, address = await addressOf(directory, dir);
   const name = others === 0 ? paths[0] : `${paths[0]} and ${others} more`;
   const scope = others === 0 ? paths[0] : directory, key = paths.join("\0");
@@ -137,7 +140,7 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
   await using stack = new AsyncDisposableStack();
   const listing = stack.use(new TarListing(names, env, options.idOf));
   for (const name of paths) {
-    await using file = await openFile(name, { flags: TO_READ, blocking: true });
+    await using file = await open(name, TO_READ);
     const stat = await file.stat(), read = file.read.bind(file), path = relative(directory, name);
     await listing.add({ name, path, ...await identityOf(file, stat), size: stat.size, read });
   }
@@ -151,7 +154,7 @@ interface GivenFile extends Pick<PackedSource, "name" | "identity"> {
 }
 
 async function lookAt(name: string): Promise<GivenFile> {
-  await using file = await openFile(name, { flags: TO_READ, blocking: true });
+  await using file = await open(name, TO_READ);
   const stat = await file.stat(), block = new Uint8Array(TAR_BLOCK);
   const format = await formatOf(name, block.subarray(0, await file.read(block, 0)));
   const { identity, isInoMadeUp, head = "" } = await identityOf(file, stat);
@@ -177,7 +180,7 @@ async function changedAmong(files: readonly GivenFile[]): Promise<string[]> {
 }
 
 async function* chunksOf(path: string): AsyncIterable<Uint8Array> {
-  await using file = await openFile(path, { flags: TO_READ });
+  await using file = await open(path, TO_READ);
   for (let at = 0;;) {
     const chunk = new Uint8Array(READ_BYTES), length = await file.read(chunk, at);
     if (length === 0) return;

@@ -11,11 +11,12 @@ import { Buffer } from "node:buffer";
 import * as zip from "@zip.js/zip.js";
 import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { type LiveFile, openFile } from "../../../fs/live/file.ts";
+import { LiveFile } from "../../../fs/live/file.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import type { NotChecked, SourceProblem } from "../../base/import_source.ts";
 import { Tables } from "../../base/tables.ts";
+import { SOURCE_CALLS } from "./calls.ts";
 import { TO_READ } from "./directory.ts";
 import {
   limitOf,
@@ -73,7 +74,7 @@ class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
   #window: { offset: number; bytes: Uint8Array } = { offset: 0, bytes: new Uint8Array(0) };
 
   static async open(path: string): Promise<FileReader> {
-    const file = await openFile(path, { flags: TO_READ, blocking: true });
+    const file = new LiveFile(await SOURCE_CALLS.openToList(path, TO_READ));
     return Object.assign(new FileReader(file), { size: (await file.stat()).size });
   }
 

@@ -119,7 +119,8 @@ export class Scene extends TapeSite {
     const env: ReturnType<TapeSite["env"]> = super.env({ ...options, step });
     const mount = this.#source + (this.kind.mount ?? "");
     const hanging: SystemCalls = async (name, args) => {
-      const [fd, second] = args, at = +fd < 0 ? "/" : Deno.readLinkSync(`/proc/self/fd/${fd}`);
+      const [fd, second] = args, link = typeof fd === "string" ? fd : `/proc/self/fd/${fd}`;
+      const at = +fd < 0 ? "/" : Deno.readLinkSync(link);
       const path = name === "openat" ? resolve(at, second as string) : at;
       // The kernel opens the root of a mount without asking its server.
       const isAsked = path.startsWith(`${mount}/`) || path === mount && name !== "openat";
