@@ -6,6 +6,7 @@
 
 import { type JobResult, problem } from "../base/job_result.ts";
 import { tendTapes } from "../stored/copies/destinations.ts";
+import { giveUpStalledStores } from "../stored/copies/stalls.ts";
 import { newestPointTime } from "../stored/points/point.ts";
 import { isSaveAwaited, noteSaved } from "../stored/points/restorable.ts";
 import { clockJump } from "../stored/state/clock.ts";
@@ -139,7 +140,7 @@ const table = ({ pressure, catalog, stageQueued, ...mode }: KeeperMode): Job[] =
 
 /**
  * The jobs that only make sense in a long-running keeper: answering waiting writers, repairing
- * packs to make space, and watching the free space, the clock and the archive's directory.
+ * packs to make space, and watching the free space, the drives, the clock and the archive's directory.
  */
 function standingJobs(pressure: Pressure, member: Member): Job[] {
   const forecaster = new Forecaster(member, pressure);
@@ -166,6 +167,12 @@ function standingJobs(pressure: Pressure, member: Member): Job[] {
       pace: { everyMs: BEAT_MS, idleMs: IDLE_MS },
     },
     repairingForSpace(pressure, member),
+    // This is no part of "tending tapes", because that job can itself wait for a drive.
+    {
+      name: "watching the drives",
+      run: chore((agent) => Promise.resolve(giveUpStalledStores(agent))),
+      pace: { everyMs: IDLE_MS },
+    },
     oftenIfBusy(
       "reading the clock",
       watch("clock", (agent) => clockJump(agent, agent.clock.now())),

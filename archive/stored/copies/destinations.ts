@@ -40,6 +40,7 @@ import {
   type Target,
 } from "../../base/target.ts";
 import { checkCopy, markLostOnTapes, readBack, secureFound } from "./copy_checks.ts";
+import { stallOf, unlessStalled } from "./stalls.ts";
 
 /**
  * Writes the catalog to the tapes if that is due, and marks as bad the copies that the tapes have
@@ -138,11 +139,12 @@ export class Destinations {
   }
 
   /**
-   * Like `reach`, but also returns an error during the pause after a failed store, or after a
-   * drain.
+   * Like `reach`, but also returns an error during the pause after a failed store, while a
+   * drive is stalled, or after a drain.
    */
   async writable(name: string): Promise<string | FsError> {
-    const id = this.#pauseOf(name)?.error ?? await this.reach(name);
+    const id = this.#pauseOf(name)?.error ?? stallOf(this.archive.targets.get(name)!) ??
+      await this.reach(name);
     if (id instanceof FsError) return id;
     return await new StoreFence(this.archive, name, id).requireOpen().then(
       () => id,
@@ -250,7 +252,11 @@ export class Destinations {
     batch: StoreBatch,
     appended: readonly (Unverified | FsError)[],
   ): Promise<Stored[]> {
-    const failures = await batch.finish();
+    const target = this.archive.targets.get(name)!;
+    const failures = await unlessStalled(target, () => batch.finish()).catch((e: unknown) => {
+      if (!(e instanceof TargetError)) throw e;
+      return { get: () => e };
+    });
     // Call `#failed` only once, so that one fault lengthens the pause once however many packs it
     // hit.
     let failure: FsError | undefined;
@@ -265,7 +271,7 @@ export class Destinations {
     const { id, copy: { key } } = good.at(-1)!;
     try {
       await new StoreFence(this.archive, name, id).requireOpen();
-      await new LastStored(this.archive, this.archive.targets.get(name)!, id).advance(key);
+      await new LastStored(this.archive, target, id).advance(key);
     } catch (e) {
       failure = this.#failed(name, packOfKey(key)!, rethrowIfFatal(e));
       return results.map(() => failure!);
@@ -280,12 +286,15 @@ export class Destinations {
     await this.archive.home.requireWritable();
     const { progress } = this.archive;
     progress.storingBytes += pack.size;
+    const target = this.archive.targets.get(name)!;
     try {
-      const fence = new StoreFence(this.archive, name, id);
-      await using _storing = await fence.beginStoring();
-      const written = await write(this.archive.targets.get(name)!, id);
-      await fence.requireOpen();
-      return written;
+      return await unlessStalled(target, async () => {
+        const fence = new StoreFence(this.archive, name, id);
+        await using _storing = await fence.beginStoring();
+        const written = await write(target, id);
+        await fence.requireOpen();
+        return written;
+      });
     } catch (e) {
       if (e instanceof SpoolError) throw e;
       return this.#failed(name, pack.id, rethrowIfFatal(e));
