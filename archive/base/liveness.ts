@@ -200,6 +200,12 @@ export class Liveness implements Disposable {
     this.probe();
   }
 
+  /** Takes over another process's finding that the server is silent, until a probe is answered. */
+  presumeSilent(): void {
+    this.#noteSilence(noReply(this.#silenceMs));
+    this.probe();
+  }
+
   /** Begins to probe the server, unless it is being probed. */
   probe(): void {
     const { probe, onLateProbe } = this.options;

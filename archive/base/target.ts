@@ -12,6 +12,13 @@
 import type { FsError } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 
+/** What this process knows about whether a target answers (liveness.ts). No method waits. */
+export interface TargetServer {
+  isSilent(): boolean;
+  probe(): void;
+  presumeSilent(): void;
+}
+
 /** Bytes that can be read again and in any order. */
 export interface ByteSource {
   readonly size: number;
@@ -128,6 +135,8 @@ export interface Target extends Disposable {
   readonly unfiltered?: Target;
   /** Set for an encrypted or compressed target: the same objects, as they are stored. */
   readonly raw?: Target;
+  /** Set for a directory or a bucket. */
+  server?: TargetServer | undefined;
   /** Returns the real paths or addresses of what the target depends on: its objects and its key. */
   locations?(): Promise<string[]>;
   /**

@@ -7,11 +7,18 @@ import type { ArchiveEnv } from "../base/env.ts";
 import type { Monitor } from "../base/monitor.ts";
 import { AgentProgress } from "../base/progress.ts";
 import { isAmongHosts } from "../transfer/nodes/member.ts";
-import { type Config, IN_THE_VOLUME, parseConfig, type UserLookup } from "../base/policy/config.ts";
+import {
+  type Config,
+  IN_THE_VOLUME,
+  parseConfig,
+  type TargetSettings,
+  type UserLookup,
+} from "../base/policy/config.ts";
 import { sourceOpener } from "../stored/sources/open.ts";
 import { errnoOfCall } from "../stored/targets/disk_file.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { inThreads } from "../stored/targets/hashing/hashers.ts";
+import { startLauncher } from "../stored/targets/launcher.ts";
 import { openTarget } from "../stored/targets/open.ts";
 import { DirectorySpool } from "../stored/targets/spool.ts";
 import type { Target } from "../base/target.ts";
@@ -107,6 +114,9 @@ export async function openEnv(
   return { ...env, volume };
 }
 
+const runsPrograms = (target: TargetSettings): boolean =>
+  "drives" in target || "s3" in target && target.credentials_command !== undefined;
+
 /**
  * Opens an environment without the volume. `owner` separates the locks of different volumes that
  * share one spool.
@@ -118,6 +128,7 @@ export function openTargets(
   owner = "no-volume",
   opened = new AsyncDisposableStack(),
 ): Omit<HostEnv, "volume"> {
+  if (config.targets.values().some(runsPrograms)) startLauncher();
   const clock = systemWallClock(signal),
     spool = new DirectorySpool(config.spool, owner, clock, config.index);
   const around = { spool, clock, random: new SystemRandom(), monitor };

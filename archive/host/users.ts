@@ -9,20 +9,25 @@ import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { SILENCE_MS } from "../base/liveness.ts";
 import type { Config, UserLookup } from "../base/policy/config.ts";
+import { type Output, outputOf } from "../stored/targets/launcher.ts";
 
-/** The exit status of timeout(1) when the time has run out. */
-const TIMED_OUT = 124;
+/** The exit status of id(1) for a name that does not exist. */
+const NO_SUCH_USER = 1;
 
-const lookupOf = (name: string): Deno.Command =>
-  new Deno.Command("timeout", { args: [`${SILENCE_MS / 1000}`, "id", "-u", "--", name] });
+const lookupOf = (name: string) => ["timeout", `${SILENCE_MS / 1000}`, "id", "-u", "--", name];
 
-function uidIn({ code, stdout }: Deno.CommandOutput, name: string): number | null {
-  if (code !== TIMED_OUT) return code === 0 ? Number(new TextDecoder().decode(stdout)) : null;
+function uidIn({ code, stdout }: Pick<Output, "code" | "stdout">, name: string): number | null {
+  if (code === 0) return Number(stdout);
+  if (code === NO_SUCH_USER) return null;
   throw new FsError(EIO, `cannot look up user '${name}': the name service does not answer`);
 }
 
 /** Blocks the process. Use it only before the process has other work. */
-export const uidOf: UserLookup = (name) => uidIn(lookupOf(name).outputSync(), name);
+export const uidOf: UserLookup = (name) => {
+  const [program, ...args] = lookupOf(name);
+  const { code, stdout } = new Deno.Command(program, { args }).outputSync();
+  return uidIn({ code, stdout: new TextDecoder().decode(stdout) }, name);
+};
 
 /**
  * Parses a configuration without blocking. `parse` is called twice: first to learn the users' names,
@@ -31,6 +36,6 @@ export const uidOf: UserLookup = (name) => uidIn(lookupOf(name).outputSync(), na
 export async function withUsers(parse: (users: UserLookup) => Config): Promise<Config> {
   const uids = new Map<string, number | null>();
   const draft = parse((name) => (uids.set(name, null), 0));
-  for (const name of uids.keys()) uids.set(name, uidIn(await lookupOf(name).output(), name));
+  for (const name of uids.keys()) uids.set(name, uidIn(await outputOf(lookupOf(name)), name));
   return uids.size === 0 ? draft : parse((name) => uids.get(name) ?? null);
 }

@@ -23,6 +23,7 @@ export async function answerQuestion(): Promise<void> {
   const input: QuestionInput = await new Response(Deno.stdin.readable).json(), { viewer } = input;
   try {
     await using env = await openEnv(input.config, new Monitor((note) => send({ note })));
+    for (const name of input.silent ?? []) env.targets.get(name)?.server?.presumeSilent();
     await requireWayTo(env.config.mount, viewer);
     await answer(await openArchive(env), viewer, input.question, send);
   } catch (thrown) {

@@ -42,7 +42,12 @@ export async function onePass(report: Report): Promise<void> {
 
 export async function serve(configPath: string, stageOnly: boolean): Promise<void> {
   const stop = new AbortController(), overdue = Promise.withResolvers<void>();
-  using service = new AgentDaemon(configPath, new Monitor(daemonLog()), stageOnly, stop.signal);
+  await using service = new AgentDaemon(
+    configPath,
+    new Monitor(daemonLog()),
+    stageOnly,
+    stop.signal,
+  );
   using cleanup = new DisposableStack();
   cleanup.defer(onRequestToEnd(() => {
     stop.abort();

@@ -151,6 +151,7 @@ export const F_GETFL = 3;
 export const F_SETFL = 4;
 export const LOCK_EX = 2;
 export const LOCK_NB = 4;
+export const LOCK_UN = 8;
 export const POLLIN = 1;
 export const POLLOUT = 4;
 export const POLLERR = 8;

@@ -1,5 +1,5 @@
 /**
- * Finds the user and groups of a Unix socket's peer, as the kernel recorded them at connect time.
+ * Finds the process, user and groups of a Unix socket's peer, as the kernel recorded them at connect time.
  */
 
 import { libc, sysError } from "./libc.ts";
@@ -12,6 +12,9 @@ function numbersOf(fd: number, option: number, most: number): Uint32Array {
   if (libc.getsockopt(fd, SOL_SOCKET, option, numbers, bytes) !== 0) throw sysError("getsockopt");
   return numbers.subarray(0, bytes[0] / numbers.BYTES_PER_ELEMENT);
 }
+
+/** Returns 0 if the peer is in another pid namespace. */
+export const peerPidOf = (fd: number): number => numbersOf(fd, SO_PEERCRED, 3)[0];
 
 export function peerOf(fd: number): { uid: number; gids: number[] } {
   const [, uid, gid] = numbersOf(fd, SO_PEERCRED, 3);

@@ -15,9 +15,11 @@ import { inStep } from "../../base/pauses.ts";
 import { FailureLog } from "../../transfer/nodes/failure_log.ts";
 import { type Config, parseConfig } from "../../base/policy/config.ts";
 import { openArchive } from "../../stored/state/home.ts";
+import { startLauncher } from "../../stored/targets/launcher.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { mountAt } from "../../../fs/sys/mount_table.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
+import { pause } from "../../../fs/sys/pause.ts";
 import { CopyInForce } from "../config_in_force.ts";
 import { ConfigWatch } from "./config_watch.ts";
 import { configBytes, openEnv } from "../env.ts";
@@ -30,6 +32,8 @@ import { SocketServer } from "../sockets/socket_server.ts";
 import { systemWallClock } from "../wall_clock.ts";
 
 const MOUNT_POLL_MS = 500, UNMOUNT_POLL_MS = 1000;
+/** How long the daemon waits at its end for the scrapes that are under way. */
+const METRICS_STOP_MS = 1000;
 
 export const failureLogOf = (monitor: Monitor): FailureLog =>
   new FailureLog(monitor, Date.now, { host: Deno.hostname(), pid: Deno.pid });
@@ -48,7 +52,7 @@ function whenUnmounted(path: string, device: string | undefined, act: () => void
   return { [Symbol.dispose]: () => clearTimeout(timer) };
 }
 
-export class AgentDaemon implements Disposable {
+export class AgentDaemon implements AsyncDisposable {
   isKeeper = false;
   verdict: ArchiveVerdict | null = null;
   /** The configuration in use. */
@@ -68,6 +72,7 @@ export class AgentDaemon implements Disposable {
     private readonly stageOnly: boolean,
     private readonly stop: AbortSignal,
   ) {
+    startLauncher();
     this.#failures = failureLogOf(monitor);
     this.#bytes = configBytes(path);
     this.config = parseConfig(path, this.#bytes, uidOf);
@@ -77,10 +82,11 @@ export class AgentDaemon implements Disposable {
     this.#watch = new ConfigWatch(this.#path, this.#bytes, this.monitor);
   }
 
-  [Symbol.dispose](): void {
+  async [Symbol.asyncDispose](): Promise<void> {
     this.#watch[Symbol.dispose]();
     this.#copy[Symbol.dispose]();
-    void this.#metrics?.stop();
+    // Free the port for the next agent now. A target that hangs can delay our exit without limit.
+    await Promise.race([this.#metrics?.stop(), pause(METRICS_STOP_MS)]);
   }
 
   /**
@@ -122,7 +128,12 @@ export class AgentDaemon implements Disposable {
     monitor.dropAll();
     await using reloader = new Reloader(env, archive);
     const reloadable = { ...archive, inForce: reloader.inForce };
-    using questions = new QuestionService(this.#forQuestions(), archive.id, monitor);
+    using questions = new QuestionService(
+      this.#forQuestions(),
+      archive.id,
+      monitor,
+      () => reloader.inForce().targets,
+    );
     const requests = new RequestCalls(inBackground(reloadable), path);
     await using socket = mount && new SocketServer(socketNamesOf(mount), {
       questions: (caller, sent) => questions.answer(caller, sent),

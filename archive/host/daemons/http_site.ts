@@ -15,6 +15,7 @@ import type { ServerEnv } from "../../service/serve/app.ts";
 import type { Served } from "../../service/serve/call.ts";
 import { openArchive } from "../../stored/state/home.ts";
 import type { TokenUser } from "../../stored/state/tokens.ts";
+import { outputOf, startLauncher } from "../../stored/targets/launcher.ts";
 import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
@@ -31,6 +32,7 @@ class SharedVolume {
   #users = 1;
 
   constructor(config: Config, private readonly monitor: Monitor, onOld: () => void) {
+    startLauncher();
     this.#served = openEnv(config, monitor).then(async (env) => (
       { archive: await openArchive(this.#held.use(env)), mount: realPath(config.mount) }
     ));
@@ -50,9 +52,9 @@ class SharedVolume {
   }
 }
 
-async function outputOf(program: string, ...args: string[]): Promise<string | null> {
-  const { code, stdout } = await new Deno.Command(program, { args }).output();
-  if (code === 0) return new TextDecoder().decode(stdout).trim();
+async function answerOf(program: string, ...args: string[]): Promise<string | null> {
+  const { code, stdout } = await outputOf([program, ...args]);
+  if (code === 0) return stdout.trim();
   if (code === NO_SUCH_KEY) return null;
   throw new FsError(EIO, `${program} ${args.join(" ")} has failed`);
 }
@@ -62,9 +64,9 @@ async function outputOf(program: string, ...args: string[]): Promise<string | nu
  * to the account for which the token was made.
  */
 async function lookUp({ uid, user }: TokenUser): Promise<Viewer | null> {
-  const name = (await outputOf("getent", "passwd", `${uid}`))?.split(":")[0] ?? null;
+  const name = (await answerOf("getent", "passwd", `${uid}`))?.split(":")[0] ?? null;
   if (name !== user) return null;
-  const groups = name === null ? null : await outputOf("id", "-G", "--", name);
+  const groups = name === null ? null : await answerOf("id", "-G", "--", name);
   return { uid, gids: groups?.split(" ").map(Number) ?? [] };
 }
 

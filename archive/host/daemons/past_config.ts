@@ -19,6 +19,7 @@ import { findSources } from "../../stored/state/sources.ts";
 import { ConfigWatch } from "./config_watch.ts";
 import type { HostEnv } from "../env.ts";
 import { realPathsOf } from "../places.ts";
+import { startLauncher } from "../../stored/targets/launcher.ts";
 import { withUsers } from "../users.ts";
 import { OpenTargets } from "../open_targets.ts";
 import { EINVAL } from "../../../format/errno.ts";
@@ -31,6 +32,8 @@ const NO_USER = -1;
  * only for `stage_per_day`, and its host need not know all users.
  */
 export async function configOfPast(path: string, bytes: Uint8Array, monitor: Monitor) {
+  // A later configuration may need lookups, when the targets are open.
+  startLauncher();
   const config = parseConfig(path, bytes, () => NO_USER);
   if (!limitsStaging(config.policy)) return config;
   return await withUsers((uidOf) =>

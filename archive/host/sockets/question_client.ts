@@ -29,6 +29,8 @@ export interface QuestionInput {
   readonly config: string;
   readonly viewer: Viewer;
   readonly question: Question;
+  /** The targets that the agent has found silent. An older agent does not say. */
+  readonly silent?: readonly string[];
 }
 
 export const takesNoQuestions = (mountPoint: string): FsError =>

@@ -14,11 +14,11 @@ import { basename, dirname } from "node:path";
 import { rmSync } from "node:fs";
 import { EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { peerOf } from "../../../fs/sys/peer.ts";
-import type { Viewer } from "../../service/query/access.ts";
+import { isExiting } from "../../../fs/sys/exiting.ts";
+import { peerOf, peerPidOf } from "../../../fs/sys/peer.ts";
+import { KeyedSlots } from "../../base/keyed_slots.ts";
 import { Caller } from "./caller.ts";
 import { type CallFailure, connection, sendLine, type SocketNames } from "./socket_client.ts";
-import { UserSlots } from "./user_slots.ts";
 
 /**
  * The interval between attempts to listen. Another agent on this mount may own the socket, and this
@@ -41,18 +41,27 @@ export interface Services {
 }
 
 /**
- * Asks the kernel who is connected. The runtime has no call for this, and its type declarations
- * lack the socket's descriptor.
+ * The runtime has no call that asks the kernel who is connected, and its type declarations lack the
+ * socket's descriptor.
  */
-const viewerOf = (socket: Socket): Viewer =>
-  peerOf((socket as unknown as { _handle: { fd: number } })._handle.fd);
+const fdOf = (socket: Socket): number =>
+  (socket as unknown as { _handle: { fd: number } })._handle.fd;
+
+/** Whether an agent serves the socket. One that was killed keeps it while a target hangs. */
+async function isServed(path: string): Promise<boolean> {
+  const socket = await connection(path);
+  if (socket === null) return false;
+  const pid = peerPidOf(fdOf(socket));
+  socket.destroy();
+  return !isExiting(pid);
+}
 
 const isQuestion = (sent: unknown): boolean => sent instanceof Object && "kind" in sent;
 
 export class SocketServer implements AsyncDisposable {
   readonly #server = createServer((socket) => this.#accept(socket));
   readonly #calls = new Map<Socket, Promise<void>>();
-  readonly #slots = new UserSlots(READ_PER_USER);
+  readonly #slots = new KeyedSlots<number>(READ_PER_USER);
   readonly #timer = setInterval(() => this.#listen().catch(this.#warn), RETRY_MS);
   #isEnded = false;
   /** Resolves when the first attempt to listen has succeeded or failed. */
@@ -65,8 +74,8 @@ export class SocketServer implements AsyncDisposable {
 
   async #listen(): Promise<void> {
     if (this.#server.listening) return;
-    const { requests: path, questions: link } = this.names, other = await connection(path);
-    if (other !== null || this.#isEnded || this.#server.listening) return void other?.destroy();
+    const { requests: path, questions: link } = this.names;
+    if (await isServed(path) || this.#isEnded || this.#server.listening) return;
     Deno.mkdirSync(dirname(path), { recursive: true });
     Deno.chmodSync(dirname(path), 0o755);
     for (const old of [path, link]) rmSync(old, { force: true });
@@ -81,7 +90,7 @@ export class SocketServer implements AsyncDisposable {
   #accept(socket: Socket): void {
     socket.on("error", () => socket.destroy());
     try {
-      const caller = new Caller(socket, viewerOf(socket)), { uid } = caller.viewer;
+      const caller = new Caller(socket, peerOf(fdOf(socket))), { uid } = caller.viewer;
       const answered = this.#slots.callsOf(uid) < OPEN_PER_USER
         ? this.#slots.run(uid, caller.left, () => this.#answer(caller))
         : sendLine(socket, JSON.stringify(BUSY));

@@ -1,11 +1,15 @@
 /**
- * File locks between the processes of one host. A lock is released when its process ends. Lock
- * files are never removed.
+ * File locks between the processes of one host. A lock is released when its process ends.
+ *
+ * The kernel does that only at the end of the exit, which a hanging file server can delay without
+ * limit. So a process unlocks its files before it exits, and the lock file of a process that was
+ * killed can be replaced. Lock files are not removed otherwise.
  */
 
-import { constants } from "node:fs";
+import { constants, statSync } from "node:fs";
 import { EAGAIN } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { isExiting } from "../../../fs/sys/exiting.ts";
 import {
   closeFd,
   cString,
@@ -13,6 +17,7 @@ import {
   libc,
   LOCK_EX,
   LOCK_NB,
+  LOCK_UN,
   O_CLOEXEC,
   O_RDWR,
 } from "../../../fs/sys/libc.ts";
@@ -26,6 +31,10 @@ export function openPrivate(path: string, flags: number): number {
   return fd;
 }
 
+/** The descriptors of the locks that this process holds. */
+const locked = new Set<number>();
+globalThis.addEventListener("unload", () => locked.forEach((fd) => libc.flock(fd, LOCK_UN)));
+
 /** Acquires the lock without waiting. Returns null if the lock is already held. */
 export function tryLockFile(path: string): Disposable | null {
   using held = new DisposableStack();
@@ -33,7 +42,23 @@ export function tryLockFile(path: string): Disposable | null {
     openPrivate(path, O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW),
     closeFd,
   );
-  if (libc.flock(fd, LOCK_EX | LOCK_NB) === 0) return held.move();
-  if (errno() !== EAGAIN) throw new FsError(errno());
-  return null;
+  if (libc.flock(fd, LOCK_EX | LOCK_NB) !== 0) {
+    if (errno() !== EAGAIN) throw new FsError(errno());
+    return null;
+  }
+  locked.add(fd);
+  held.defer(() => void locked.delete(fd));
+  return held.move();
+}
+
+/** Removes the lock file if a process that has begun to exit holds it. */
+export function removeIfAbandoned(path: string): void {
+  // Let one process at a time do this. Another could remove the file that has replaced this one.
+  using turn = tryLockFile(`${path}.breaking`);
+  const ino = turn && statSync(path, { bigint: true, throwIfNoEntry: false })?.ino;
+  if (!ino) return;
+  // Ignore the device, for which Btrfs and overlayfs give other numbers here than in `stat`.
+  const line = new RegExp(`^\\d+: FLOCK +\\w+ +WRITE +(\\d+) \\w+:\\w+:${ino} `, "gm");
+  const holders = [...Deno.readTextFileSync("/proc/locks").matchAll(line)];
+  if (holders.length > 0 && holders.every(([, pid]) => isExiting(+pid))) Deno.removeSync(path);
 }

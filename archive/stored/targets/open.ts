@@ -11,6 +11,7 @@ import {
   type S3Settings,
   type TapeSettings,
 } from "../../base/policy/schema.ts";
+import type { Liveness } from "../../base/liveness.ts";
 import { DirectoryTarget } from "./directory.ts";
 import { EncodedTarget } from "./encoding/target.ts";
 import { inThreads } from "./hashing/hashers.ts";
@@ -19,7 +20,7 @@ import type { S3Env } from "./s3/connection.ts";
 import { isCleaningCartridge } from "./tape/hardware.ts";
 import { systemHost } from "./tape/host.ts";
 import { TapeTarget } from "./tape/target.ts";
-import type { RemovableTarget } from "../../base/target.ts";
+import type { RemovableTarget, TargetServer } from "../../base/target.ts";
 
 interface TargetEnv extends Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool"> {
   /** This host's runtime directory, which holds the lock files of tape devices. */
@@ -61,8 +62,10 @@ function openEncoded(
   env: TargetEnv,
 ): RemovableTarget {
   const target = openPlain(name, settings, env);
+  const { server } = target, notesSizes = !("directory" in settings);
+  if (server !== undefined) env.probes?.add(server.probe);
   if (settings.encrypt === undefined && settings.compress === undefined) return target;
-  return new EncodedTarget(target, settings, { ...env, notesSizes: !("directory" in settings) });
+  return Object.assign(new EncodedTarget(target, settings, { ...env, notesSizes }), { server });
 }
 
 function openPlain(name: string, settings: TargetSettings, env: TargetEnv): RemovableTarget {
@@ -70,8 +73,12 @@ function openPlain(name: string, settings: TargetSettings, env: TargetEnv): Remo
   const onLateProbe = () => env.probes?.forEach((probe) => probe());
   if ("s3" in settings) return lazyS3(name, settings, { ...env, onLateProbe });
   const target = new DirectoryTarget(name, settings.directory, { ...env, onLateProbe });
-  env.probes?.add(() => target.liveness.probe());
-  return target;
+  const server: TargetServer = {
+    isSilent: () => target.liveness.refusal() !== null,
+    probe: () => target.liveness.probe(),
+    presumeSilent: () => target.liveness.presumeSilent(),
+  };
+  return Object.assign(target, { server });
 }
 
 export const openTapes = (name: string, settings: TapeSettings, env: TargetEnv): TapeTarget =>
@@ -99,11 +106,15 @@ function lazyS3(name: string, settings: S3Settings, env: TargetEnv & S3Env): Rem
       : (await import("./s3/locked_bucket.ts")).LockedS3Target;
     return target ??= new Bucket(name, settings, env);
   };
-  env.probes?.add(() =>
-    void loaded().then(({ connection }) => isDisposed || connection.liveness.probe())
-  );
+  const withLiveness = (use: (liveness: Liveness) => void) =>
+    void loaded().then(({ connection }) => isDisposed || use(connection.liveness));
   return {
     name,
+    server: {
+      isSilent: () => Boolean(target?.connection.liveness.refusal()),
+      probe: () => withLiveness((liveness) => liveness.probe()),
+      presumeSilent: () => withLiveness((liveness) => liveness.presumeSilent()),
+    },
     isCold: isCold(settings),
     readCost: isCold(settings) ? "thaw" : "request",
     locks: lockMs === undefined ? undefined : {

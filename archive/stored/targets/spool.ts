@@ -12,9 +12,11 @@ import type { KeptDatabase, Spool, SpoolFile, WallClock } from "../../base/env.t
 import { SpoolError } from "../../base/errors.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { openKeptDatabase } from "./kept_database.ts";
-import { openPrivate, tryLockFile } from "./lock_file.ts";
+import { openPrivate, removeIfAbandoned, tryLockFile } from "./lock_file.ts";
 
 const LOCK_POLL_MS = 20;
+/** After each so many tries, a process that waits for a lock checks whether its holder is dead. */
+const TRIES_PER_CHECK = 250;
 
 export class DirectorySpool implements Spool {
   /** Several volumes can share a spool, so the name of each lock file includes `fsid`. */
@@ -63,9 +65,12 @@ export class DirectorySpool implements Spool {
   }
 
   async lock(name: string): Promise<Disposable> {
-    for (;; await this.clock.sleep(LOCK_POLL_MS)) {
-      const lock = this.#inDirectory(() => tryLockFile(`${this.path}/${this.fsid}.${name}.lock`));
+    const path = `${this.path}/${this.fsid}.${name}.lock`;
+    for (let tries = 1;; tries++) {
+      const lock = this.#inDirectory(() => tryLockFile(path));
       if (lock !== null) return lock;
+      if (tries % TRIES_PER_CHECK === 0) this.#inDirectory(() => removeIfAbandoned(path));
+      await this.clock.sleep(LOCK_POLL_MS);
     }
   }
 

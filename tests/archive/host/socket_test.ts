@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer } from "node:net";
 import { answersTo, connection } from "../../../archive/host/sockets/socket_client.ts";
 import { type Answerer, SocketServer } from "../../../archive/host/sockets/socket_server.ts";
-import { UserSlots } from "../../../archive/host/sockets/user_slots.ts";
+import { KeyedSlots } from "../../../archive/base/keyed_slots.ts";
 import { EAGAIN, EBUSY, EIO } from "../../../format/errno.ts";
 import { until } from "../../helpers/volume.ts";
 
@@ -62,7 +62,7 @@ Deno.test("a call is repeated if an agent without a queue turns it away", async 
 });
 
 Deno.test("one user's calls do not take another's turn, and a user who leaves gives up her place", async () => {
-  const slots = new UserSlots(2, 3), begun: string[] = [], ends: (() => void)[] = [];
+  const slots = new KeyedSlots<number>(2, 3), begun: string[] = [], ends: (() => void)[] = [];
   const stays = new AbortController().signal, leaves = new AbortController();
   const call = (uid: number, name: string, left = stays) =>
     slots.run(uid, left, () => (begun.push(name), new Promise<void>((end) => ends.push(end))));

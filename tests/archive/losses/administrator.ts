@@ -81,7 +81,7 @@ function commandsFor({ volume }: Site, losses: readonly LossName[]): string[] {
 /** Starts the agent, and returns what `status` says once its last line is `verdict`. */
 async function awaitVerdict(site: Site, verdict: RegExp): Promise<string> {
   const stop = new AbortController(), monitor = new Monitor((line) => site.transcript.push(line));
-  using agent = new AgentDaemon(site.config, monitor, false, stop.signal);
+  await using agent = new AgentDaemon(site.config, monitor, false, stop.signal);
   const running = agent.run();
   try {
     for (let looks = 0;; looks++) {

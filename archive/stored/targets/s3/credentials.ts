@@ -9,10 +9,12 @@
  */
 
 import { Buffer } from "node:buffer";
+import { once } from "node:events";
 import { ANY_OBJECT, parseJson } from "../../../base/json.ts";
 import { decodeText } from "../../../base/policy/document.ts";
 import type { S3Settings } from "../../../base/policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
+import { launch } from "../launcher.ts";
 
 export interface Keys {
   readonly accessKeyId: string;
@@ -152,21 +154,17 @@ export function parseKeys(whole: string): Keys | null {
 async function outputOf(command: string): Promise<Uint8Array> {
   // Pass the command in the environment, which is private, whereas every user can read a command
   // line.
-  const child = new Deno.Command("timeout", {
-    args: ["-k", "1", `${DEADLINE_SECONDS}`, "sh", "-c", 'eval "$KEYS_COMMAND"'],
-    env: { KEYS_COMMAND: command },
-    stdin: "null",
-    stdout: "piped",
-    stderr: "null",
-  }).spawn();
-  const chunks: Uint8Array[] = [], reader = child.stdout.getReader();
-  const reading = (async () => {
-    for (let chunk; (chunk = (await reader.read()).value) !== undefined;) chunks.push(chunk);
-  })();
-  const { code } = await child.status;
+  const { stdin, stdout, stderr, status } = launch(
+    ["timeout", "-k", "1", `${DEADLINE_SECONDS}`, "sh", "-c", 'eval "$KEYS_COMMAND" 2>/dev/null'],
+    { env: { KEYS_COMMAND: command } },
+  );
+  for (const unused of [stdin, stderr]) unused.destroy();
+  const chunks: Uint8Array[] = [];
+  const reading = once(stdout.on("data", (chunk) => chunks.push(chunk)), "close");
+  const code = await status;
   // Stop reading shortly after the command has exited. A daemon that the command has started, such
   // as gpg-agent, may keep the pipe open forever.
-  const timer = setTimeout(() => reader.cancel(), OUTPUT_MS);
+  const timer = setTimeout(() => stdout.destroy(), OUTPUT_MS);
   await reading.finally(() => clearTimeout(timer));
   if (code === 0) return Buffer.concat(chunks);
   throw new KeysError(code === 124 ? `no answer for ${DEADLINE_SECONDS} s` : `exit status ${code}`);

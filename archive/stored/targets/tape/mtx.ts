@@ -6,6 +6,7 @@
 import { strerror } from "../../../../format/errno.ts";
 import { callInThread } from "../../../../fs/sys/call_threads.ts";
 import { O_RDWR } from "../../../../fs/sys/libc.ts";
+import { NOT_FOUND, outputOf } from "../launcher.ts";
 import { deviceNumbers, identityOf, openDevice } from "./device.ts";
 import {
   type Changer,
@@ -91,21 +92,15 @@ export class MtxChanger implements Changer {
   }
 
   async #run(...words: (string | number)[]): Promise<string> {
-    const args = ["-f", this.path, ...words.map(String)], text = new TextDecoder();
+    const args = ["-f", this.path, ...words.map(String)];
     const env = {
       PATH: [Deno.env.get("PATH"), SYSTEM_PATH].filter(Boolean).join(":"),
       LC_ALL: "C",
     };
     for (let tries = 1;; tries++) {
-      let output: Deno.CommandOutput;
-      try {
-        output = await new Deno.Command("mtx", { args, env, stdin: "null", cwd: "/" }).output();
-      } catch (e) {
-        const isMissing = e instanceof Deno.errors.NotFound;
-        throw new TapeError(`cannot run mtx: ${isMissing ? "install it" : (e as Error).message}`);
-      }
-      if (output.success) return text.decode(output.stdout);
-      const printed = text.decode(output.stderr);
+      const { code, stdout, stderr: printed } = await outputOf(["mtx", ...args], { env, cwd: "/" });
+      if (code === 0) return stdout;
+      if (code === NOT_FOUND) throw new TapeError("cannot run mtx: install it");
       if (tries === MOST_ATTENTIONS || !printed.includes("Sense Key=Unit Attention")) {
         throw failureOfMtx(args, printed);
       }
