@@ -11,6 +11,7 @@
  *   Running jobs must leave such a root empty.
  * - No call blocks the event loop, and the target never occupies more than its share of the
  *   runtime's threads. So a hanging server cannot hold up the calls on other filesystems.
+ * - A folder that hangs alone, as on one branch of a pool, leaves the other folders in use.
  */
 
 import { statfs } from "node:fs/promises";
@@ -52,7 +53,7 @@ import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_n
 import { probeKey, proveTarget } from "./probe.ts";
 import { ScopedReader } from "./scope.ts";
 import { type Liveness, type LivenessOptions, SilenceError } from "../../base/liveness.ts";
-import { Slots } from "../../base/slots.ts";
+import { KeyedSlots } from "../../base/keyed_slots.ts";
 import { slowestMs } from "../../base/slowest.ts";
 import type { ByteSource, Draft, ReadOptions, RemovableTarget } from "../../base/target.ts";
 
@@ -76,6 +77,8 @@ const SWEEP_MS = 60_000;
  * many, and need one more each for their probes. The rest is left for the spool and for name lookups.
  */
 const SHARED_THREADS = 20;
+/** The fraction of a target's threads that the calls in one folder may occupy. */
+const FOLDER_SHARE = 3 / 4;
 /**
  * The longest time for which a call that transfers data outlasts the server's silence. A probe can be
  * queued behind a few megabytes of that data, but not behind all of it.
@@ -191,6 +194,17 @@ async function makeRoot(path: string): Promise<void> {
 
 const entriesOf = (path: string) => Array.fromAsync(Deno.readDir(path));
 
+interface CallOptions extends CallBytes {
+  /**
+   * The file that the call counts for, if it is not the call's own path. While the call is overdue,
+   * that file is silent, and with a second such file its folder is (base/liveness.ts).
+   */
+  readonly scope?: string;
+}
+
+/** Returns the scope of a call that acts on the contents of `folder`. */
+const inside = (folder: string): string => `${folder}/.`;
+
 export interface DirectoryOptions extends Pick<LivenessOptions, "onLateProbe"> {
   /** The number of directory targets in the configuration. */
   readonly directories?: number;
@@ -215,7 +229,7 @@ export class DirectoryTarget implements RemovableTarget {
   readonly #watched: WatchedDirectory;
   readonly #threadCount: number;
   /** Each mount of the directory has its own threads, since those of a detached mount are lost. */
-  readonly #threads = new WeakMap<Liveness, Slots>();
+  readonly #threads = new WeakMap<Liveness, KeyedSlots<string>>();
   readonly #deadlineMs: number;
   readonly #stopListening: () => void;
   #sweptAt = 0;
@@ -245,7 +259,7 @@ export class DirectoryTarget implements RemovableTarget {
   async store(key: string, source: ByteSource): Promise<void> {
     const path = this.#pathOf(key), incoming = await this.#beginIncoming(path);
     try {
-      await this.#fill(incoming.file, path, source);
+      await this.#fill(incoming, source);
       await incoming.publish(key);
     } finally {
       await incoming.discard();
@@ -280,21 +294,27 @@ export class DirectoryTarget implements RemovableTarget {
     if (Math.abs(Date.now() - this.#sweptAt) >= SWEEP_MS) await this.#sweep();
     const name = takeIncomingName(), temporary = `${this.root}/${INCOMING}/${name}`;
     const open = () => DiskFile.open(temporary, CREATE_NEW);
-    const file = await this.#call("write", path, open).catch((e) => {
+    const scope = this.#incomingScope;
+    const file = await this.#call("write", path, open, { scope }).catch((e) => {
       abandonIncomingName(name);
       throw e;
     });
     return {
       file,
-      call: (work, bytes) => this.#call("write", path, work, bytes),
+      call: (work, bytes) => this.#call("write", path, work, { ...bytes, scope }),
       publish: (key) => this.#publish(temporary, key),
       discard: async () => {
-        this.#close(file);
+        this.#close(file, scope);
         abandonIncomingName(name);
         // If the file cannot be removed now, `#sweep` removes it later.
         await this.#remove(temporary).catch(() => {});
       },
     };
+  }
+
+  /** All new files share one scope, so that a target that takes no writes costs one timeout. */
+  get #incomingScope(): string {
+    return inside(`${this.root}/${INCOMING}`);
   }
 
   async #publish(temporary: string, key: string): Promise<void> {
@@ -311,11 +331,11 @@ export class DirectoryTarget implements RemovableTarget {
   /** Syncs only the directories, because a file is synced before it gets its final name. */
   async sync(key: string): Promise<void> {
     for (const directory of this.#directoriesTo(key).reverse()) {
-      await this.#call("sync", directory, syncDirectory);
+      await this.#call("sync", directory, syncDirectory, { scope: inside(directory) });
     }
   }
 
-  async #fill(file: DiskFile, path: string, source: ByteSource): Promise<void> {
+  async #fill({ file, call }: IncomingFile, source: ByteSource): Promise<void> {
     const pair = this.#takePair();
     let writing = Promise.resolve();
     for (let at = 0; at < source.size; pair.reverse()) {
@@ -325,16 +345,12 @@ export class DirectoryTarget implements RemovableTarget {
       await writing;
       // Direct I/O does not fill the host's page cache, and leaves little for `fsync` to wait for.
       file.setDirect(chunk.length % PAGE === 0);
-      writing = ahead(
-        this.#call("write", path, () => file.write(chunk, offset), { moved: chunk.length }),
-      );
+      writing = ahead(call(() => file.write(chunk, offset), { moved: chunk.length }));
       at += chunk.length;
     }
     await writing;
     this.#keepPair(pair);
-    await this.#call("write", path, () => file.sync().then(() => file.close()), {
-      unsynced: source.size,
-    });
+    await call(() => file.sync().then(() => file.close()), { unsynced: source.size });
   }
 
   /** Returns the directories on the path to `key`, beginning with the root. */
@@ -346,7 +362,7 @@ export class DirectoryTarget implements RemovableTarget {
     const paths = this.#directoriesTo(key);
     for (let i = 1; i < paths.length; i++) {
       const make = () => Deno.mkdir(paths[i], { mode: 0o700 }).catch(except(EEXIST));
-      await this.#call("write to", paths[i - 1], make);
+      await this.#call("write to", paths[i - 1], make, { scope: inside(paths[i]) });
     }
   }
 
@@ -388,7 +404,7 @@ export class DirectoryTarget implements RemovableTarget {
   async *#read(key: string, { range, uncached }: ReadOptions): AsyncIterable<Uint8Array> {
     const path = this.#pathOf(key), open = () => DiskFile.open(path, O_RDONLY | O_NONBLOCK);
     const file = await this.#find(path, open) ?? this.#missing(path);
-    using _open = { [Symbol.dispose]: () => this.#close(file) };
+    using _open = { [Symbol.dispose]: () => this.#close(file, path) };
     if (!uncached && range !== undefined && range.length <= SMALL_READ) {
       const into = new Uint8Array(range.length);
       const length = await this.#call(
@@ -437,7 +453,8 @@ export class DirectoryTarget implements RemovableTarget {
   async *#listPack(prefix: string, after: string): AsyncIterable<string> {
     const folder = dirname(prefix),
       find = (path: string) => this.#folders.find(path, basename(prefix));
-    const names = await this.#find(`${this.root}/${folder}`, find) ?? [];
+    const names =
+      await this.#find(`${this.root}/${folder}`, find, "read", `${this.root}/${prefix}`) ?? [];
     yield* names.map((name) => `${folder}/${name}`).filter((key) => key > after);
   }
 
@@ -467,7 +484,7 @@ export class DirectoryTarget implements RemovableTarget {
     await this.#find(path, Deno.remove, "remove");
     // Sync even if the file was already gone, because the process that removed it may have died
     // before its sync.
-    await this.#find(dirname(path), syncDirectory, "sync");
+    await this.#find(dirname(path), syncDirectory, "sync", path);
   }
 
   #pathOf(key: string): string {
@@ -486,14 +503,17 @@ export class DirectoryTarget implements RemovableTarget {
     path: string,
     call: (path: string) => Promise<T>,
     verb = "read",
+    scope = path,
   ): Promise<T | null> {
-    const found = await this.#call(verb, path, () => call(path).catch(except(ENOENT)));
+    const found = await this.#call(verb, path, () => call(path).catch(except(ENOENT)), { scope });
     if (found === null) await this.#call("read", this.root, Deno.stat);
     return found;
   }
 
+  /** Removes a file below `.incoming`. */
   #remove(path: string): Promise<unknown> {
-    return this.#call("remove", path, () => Deno.remove(path).catch(except(ENOENT)));
+    const remove = () => Deno.remove(path).catch(except(ENOENT));
+    return this.#call("remove", path, remove, { scope: this.#incomingScope });
   }
 
   /** Runs a filesystem call unless the server is silent, and converts its failure to a `CallError`. */
@@ -501,16 +521,16 @@ export class DirectoryTarget implements RemovableTarget {
     verb: string,
     path: string,
     call: (path: string) => Promise<T>,
-    { moved = 0, unsynced = 0 }: CallBytes = {},
+    { moved = 0, unsynced = 0, scope = path }: CallOptions = {},
   ): Promise<T> {
-    let givenUp: SilenceError | null = null;
     // A call that is given up while it waits for a thread must not run later.
-    const run = () => this.#inThread(() => givenUp ? Promise.reject(givenUp) : call(path));
-    return this.liveness.call(run, {
+    const givenUp = new AbortController();
+    return this.liveness.call(() => this.#inThread(scope, () => call(path), givenUp.signal), {
+      path: scope,
       deadlineMs: this.#deadlineMs * (1 + Math.floor(slowestMs(unsynced) / this.#deadlineMs)),
       graceMs: Math.min(slowestMs(moved + unsynced), MOST_GRACE_MS),
-      abort: (reason) => givenUp = reason,
-      discard: (result) => result instanceof DiskFile && this.#close(result),
+      abort: (reason) => givenUp.abort(reason),
+      discard: (result) => result instanceof DiskFile && this.#close(result, scope),
     }).catch((e) => {
       const [why, errno] = e instanceof SilenceError
         ? [e.message, 0]
@@ -520,14 +540,16 @@ export class DirectoryTarget implements RemovableTarget {
   }
 
   /** Closes a file in the background. That takes a thread, since it can wait for the server. */
-  #close(file: DiskFile): void {
-    void this.#inThread(() => file.close());
+  #close(file: DiskFile, scope: string): void {
+    void this.#inThread(scope, () => file.close());
   }
 
-  #inThread<T>(work: () => Promise<T>): Promise<T> {
-    const { liveness } = this;
-    if (!this.#threads.has(liveness)) this.#threads.set(liveness, new Slots(this.#threadCount));
-    return this.#threads.get(liveness)!.run(work);
+  #inThread<T>(scope: string, work: () => Promise<T>, givenUp?: AbortSignal): Promise<T> {
+    const { liveness } = this, count = this.#threadCount;
+    if (!this.#threads.has(liveness)) {
+      this.#threads.set(liveness, new KeyedSlots(Math.ceil(FOLDER_SHARE * count), count));
+    }
+    return this.#threads.get(liveness)!.run(dirname(scope), givenUp, work);
   }
 
   #takePair(): Uint8Array[] {

@@ -8,12 +8,14 @@ import { S3 } from "../../../archive/base/policy/schema.ts";
 import { sourceOf } from "../../../archive/base/target.ts";
 import { placeOf } from "../../../archive/host/places.ts";
 import { BucketReader } from "../../../archive/stored/sources/bucket.ts";
+import { currentStamp } from "../../../archive/stored/state/stamp.ts";
 import { DirectoryTarget } from "../../../archive/stored/targets/directory.ts";
 import { S3Target } from "../../../archive/stored/targets/s3/bucket.ts";
 import { adminTest } from "../../helpers/admin.ts";
 import { FaultyS3 } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { whyNoMounts } from "../../helpers/volume.ts";
+import { rule } from "../model/site.ts";
 import { SILENCE } from "../stored/targets/tape/drive.ts";
 import { HOUR, MINUTE, TapeSite } from "../stored/targets/tape/site.ts";
 
@@ -152,6 +154,26 @@ testUnless(
   },
 );
 
+testUnless(whyNoMounts(), "a folder that hangs leaves the rest of its target in use", async () => {
+  using dir = temporary(), target = new DirectoryTarget("a", dir.path, { deadlineMs: 2000 });
+  const source = sourceOf(new Uint8Array(9)), sound = "packs/cd/cd00000000.tar";
+  await target.prepare();
+  for (const key of ["packs/ab/a", sound]) await target.store(key, source);
+  await using _ = await hanging(`${dir.path}/packs/ab`);
+  let givenUp = 0;
+  const calls = Array.from({ length: 50 }, (_, i) => [
+    target.sizeOf(`packs/ab/${i}`),
+    Array.fromAsync(target.list(`packs/ab/ab000000${10 + i}`)),
+  ]).flat().map((call) => assert.rejects(call.finally(() => givenUp++), /no reply/));
+  const findings =
+    async () => [await target.sizeOf(sound), await Array.fromAsync(target.list(sound))];
+  assert.deepEqual([await findings(), givenUp], [[9, [sound]], 0]);
+  await Promise.all(calls);
+  assert.deepEqual(await findings(), [9, [sound]]);
+  await target.store("packs/ef/a", source);
+  assert.ok(target.liveness.refusal(`${dir.path}/packs/ab/another`));
+});
+
 testUnless(whyNoMounts(), "a directory works again once its hung mount is detached", async () => {
   using dir = temporary(), target = new DirectoryTarget("a", dir.path, { deadlineMs: 1000 });
   await target.prepare();
@@ -190,6 +212,45 @@ Deno.test("a drive that dies in a read costs that command's timeout, and the oth
   );
 });
 
+for (const verb of ["write", "read"]) {
+  Deno.test(`a drive that dies in a ${verb} of a batch holds up other copies for minutes`, async () => {
+    await using site = await TapeSite.begin({ targets: ["lto", "a"] });
+    site.library.startTimer = site.startTimer;
+    site.set({ rules: [rule("near/", ["a"]), rule("", ["lto", "a"])] });
+    site.pollMs = 250;
+    const [drive] = site.library.drives, scsi = drive.scsi.bind(drive);
+    const back = Promise.withResolvers<void>(), first = site.file("both");
+    let isDead = false;
+    drive.scsi = async (...args) => {
+      const sense = await scsi(...args);
+      if (isDead) await back.promise;
+      return sense;
+    };
+    let hasWritten = false;
+    drive.fault = (
+      now,
+    ) => (hasWritten ||= now === "write", isDead ||= hasWritten && now === verb, null);
+    const isStamped = ({ ino }: { ino: number }) => currentStamp(site.disk.get(ino)) !== null;
+    await site.withAgent(async (monitor) => {
+      await site.until(() => isDead);
+      const near = site.file("near/f");
+      await site.until(() => isStamped(first) && isStamped(near), 15 * MINUTE);
+      assert.match(`${[...monitor.alerts.values()]}`, /has moved no data for 10 minutes/);
+      const later = site.file("later");
+      await site.until(() => isStamped(later), 2 * MINUTE);
+      assert.doesNotMatch(await site.release({}, [first.ino]), /done/);
+      back.resolve();
+      await site.until(() => !monitor.alerts.has("target lto"));
+      await site.sleep(MINUTE);
+    });
+    await site.endAll();
+    assert.equal(await site.release({}, [first.ino]), "both done");
+    site.places.a.fault = "away";
+    assert.equal(await site.stage({}, [first.ino]), "both done");
+    first.reads();
+  });
+}
+
 Deno.test("a drive may take hours to calibrate a cartridge", async () => {
   await using site = new TapeSite();
   site.library.startTimer = site.startTimer;
@@ -203,14 +264,14 @@ adminTest(
   String.raw`
   . '${WORDS}'
   configure nas; archive init; cp original $MNT/f; archive release --wait $MNT/f
-  printf '#!/bin/sh\ntouch %s/asked.$(basename $0)\nwhile [ -d /proc/$PPID ]; do sleep .5; done\n' $PWD >bin/id
-  chmod +x bin/id; cp bin/id bin/mtx
+  printf '#!/bin/sh\ntouch %s/asked.$(basename $0)\nwhile [ -e %s/hangs ]; do sleep .5; done\n' $PWD $PWD >bin/id
+  chmod +x bin/id; cp bin/id bin/mtx; touch hangs
   (cat $TOML; echo "target.lto = { changer = '/dev/null', drives = ['/dev/nst0'], barcodes = ['A*'], records = '$PWD/lto.db' }") >tape.toml
   fails 1 'the library has not said where' scoutfs archive tape list -c tape.toml & listing=$!
   start_agent; printf '[[rule]]\nuser = "alice"\n' >>$TOML
   eventually '[ -e asked.id ]'
   cmp original $MNT/f; is $(grep -c 'stays in force' agent.log) 0
   eventually "grep -q \"stays in force: cannot look up user 'alice'\" agent.log"
-  wait $listing; stop_agent; down
+  wait $listing; rm hangs; stop_agent; down
 `,
 );

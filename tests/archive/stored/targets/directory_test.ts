@@ -177,11 +177,13 @@ testUnless(whyNoExt4(), "a filesystem that hangs in a transfer is reported", asy
   const read = () => Promise.resolve(void at.sh("fsfreeze -f m"));
   try {
     await assert.rejects(target.store("a", { size: 1, read }), /cannot write .* no reply/);
-    await assert.rejects(target.sizeOf("a"), /no reply/);
+    const unread = () => assert.fail("it is written to again");
+    await assert.rejects(target.store("b", { size: 1, read: unread }), /no reply/);
+    await assert.rejects(target.sizeOf("a"), { kind: "missing" });
   } finally {
     at.sh("fsfreeze -u m || true");
   }
-  while (await target.sizeOf("a").catch((e) => e.kind) !== "missing") {
+  while (await target.store("b", small).then(() => false, () => true)) {
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
 });

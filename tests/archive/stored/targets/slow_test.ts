@@ -165,7 +165,9 @@ benchTest("a directory may take the time of a file's bytes to sync it", async (b
   await slowly(() => target.store("a", sourceOf(bytes)));
   await slowly(() => draft.commit("b", bytes.length));
   await assert.rejects(slowly(() => target.store("c", sourceOf(SMALL))), /no reply for 0.5 s/);
-  while (await target.sizeOf("c").catch((e) => e.kind) !== "missing") await setTimeout(50);
+  while (await target.store("c", sourceOf(SMALL)).then(() => false, () => true)) {
+    await setTimeout(50);
+  }
 });
 
 benchTest("a directory without hard links says so, also with EIO", async (b) => {
