@@ -17,11 +17,12 @@ export interface CopiedFile {
 }
 
 /**
- * While nothing is released, only so many versions of one file count as steps toward room. A file
- * that changes more often than it can be copied would otherwise keep writers waiting for ever.
+ * While writers are blocked and nothing is released, reading a file counts as a step toward room only
+ * until it has been read so many times over. A copy that is given up again and again, because the
+ * file changes or the spool fails, would otherwise keep the writers waiting for ever.
  */
-const MOST_VERSIONS = 2;
-/** The most files whose versions are remembered. */
+const MOST_READINGS = 3;
+/** The most files whose readings are remembered. */
 const MOST_FILES = 100_000;
 
 export class AgentProgress {
@@ -78,10 +79,10 @@ export class AgentProgress {
   hasRequests = false;
   readonly outages = new Outages();
   /**
-   * The data_seqs of the versions that were worked on, by inode, since writers became blocked or
-   * `releasedBytes` last changed. Null while no writer is blocked.
+   * How many times over each inode was read since writers became blocked, or since `releasedBytes`
+   * last changed. Null while no writer is blocked.
    */
-  #versions: { releasedBytes: number; byIno: Map<number, number[]> } | null = null;
+  #readings: { releasedBytes: number; byIno: Map<number, number> } | null = null;
 
   /**
    * Whether the mount is known to have been idle since the caller read `changes` from this object.
@@ -90,31 +91,31 @@ export class AgentProgress {
     return changes !== null && changes === this.changes;
   }
 
-  noteWorkOn({ ino, dataSeq, freeableBytes }: CopiedFile): void {
+  /** `share` is the fraction of the file that this step has read for a copy. */
+  noteWorkOn({ ino, dataSeq, freeableBytes }: CopiedFile, share = 0): void {
     const { backlog } = this;
     const brings = backlog === null ||
       !this.openForWriting.has(ino) &&
         freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
-    if (!brings || this.#keepsChanging(ino, dataSeq)) return;
+    if (!brings || this.#addReading(ino, share) > MOST_READINGS) return;
     this.stepsTowardRoom++;
     this.workingOn = { ino, dataSeq };
   }
 
   noteWriters(areBlocked: boolean): void {
-    if (areBlocked) this.#versions ??= { releasedBytes: this.releasedBytes, byIno: new Map() };
-    else this.#versions = null;
+    if (areBlocked) this.#readings ??= { releasedBytes: this.releasedBytes, byIno: new Map() };
+    else this.#readings = null;
   }
 
-  #keepsChanging(ino: number, dataSeq: number): boolean {
-    if (this.#versions === null) return false;
-    const { releasedBytes, byIno } = this.#versions;
-    if (releasedBytes !== this.releasedBytes || byIno.size > MOST_FILES) {
-      this.#versions = { releasedBytes: this.releasedBytes, byIno: new Map() };
+  /** Returns how many times over the inode has been read, or 0 if no writer is blocked. */
+  #addReading(ino: number, share: number): number {
+    const { releasedBytes } = this;
+    if (this.#readings === null) return 0;
+    if (this.#readings.releasedBytes !== releasedBytes || this.#readings.byIno.size > MOST_FILES) {
+      this.#readings = { releasedBytes, byIno: new Map() };
     }
-    const known = this.#versions.byIno.get(ino) ?? [];
-    if (known.includes(dataSeq)) return false;
-    if (known.length === MOST_VERSIONS) return true;
-    this.#versions.byIno.set(ino, [...known, dataSeq]);
-    return false;
+    const { byIno } = this.#readings, times = (byIno.get(ino) ?? 0) + share;
+    byIno.set(ino, times);
+    return times;
   }
 }

@@ -421,11 +421,8 @@ export class Copier implements AsyncDisposable {
   }
 
   #count(file: SurveyedFile, bytes: number): Promise<void> | undefined {
-    this.agent.progress.noteWorkOn({
-      ino: file.info.ino,
-      dataSeq: file.info.dataSeq,
-      freeableBytes: freedByRelease(file),
-    });
+    const { ino, dataSeq, size } = file.info, freeableBytes = freedByRelease(file);
+    this.agent.progress.noteWorkOn({ ino, dataSeq, freeableBytes }, bytes / Math.max(size, 1));
     return this.#pacer.count(bytes);
   }
 

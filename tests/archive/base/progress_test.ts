@@ -3,18 +3,22 @@
 import assert from "node:assert/strict";
 import { AgentProgress } from "../../../archive/base/progress.ts";
 
-Deno.test("copying a file that keeps changing is no step toward room, until something is released", () => {
+Deno.test("reading one file over and over is no step toward room, until something is released", () => {
   const progress = new AgentProgress();
-  progress.noteWriters(true);
-  const stepsFor = (ino: number, dataSeq: number) => {
+  const stepsOfReadings = (ino: number, times: number) => {
     const before = progress.stepsTowardRoom;
-    progress.noteWorkOn({ ino, dataSeq, freeableBytes: 1000 });
+    for (let i = 0; i < 4 * times; i++) {
+      progress.noteWorkOn({ ino, dataSeq: i, freeableBytes: 1000 }, 1 / 4);
+    }
     return progress.stepsTowardRoom - before;
   };
-  assert.deepEqual([11, 11, 12, 12, 13, 14].map((seq) => stepsFor(1, seq)), [1, 1, 1, 1, 0, 0]);
-  assert.equal(stepsFor(2, 14), 1);
+  assert.equal(stepsOfReadings(1, 5), 20);
+  progress.noteWriters(true);
+  assert.deepEqual([stepsOfReadings(1, 5), stepsOfReadings(1, 1), stepsOfReadings(2, 1)], [
+    12,
+    0,
+    4,
+  ]);
   progress.releasedBytes += 1000;
-  assert.deepEqual([15, 16, 17].map((seq) => stepsFor(1, seq)), [1, 1, 0]);
-  progress.noteWriters(false);
-  assert.equal(stepsFor(1, 18), 1);
+  assert.equal(stepsOfReadings(1, 1), 4);
 });
