@@ -178,9 +178,18 @@ class Importer {
     await this.#directories.finishAll();
     if (this.#hasGap && this.#deletions) {
       context.note(null, "nothing is deleted, since not all of the source could be listed");
+    } else if (this.#deletions && await this.#isSourceEmptied()) {
+      context.problem(null, "nothing is deleted, since the source has no file left");
     } else await this.#deletions?.run(to);
     await this.lists.end();
     if (context.stagingDir !== null) await this.survey.storeFingerprints(this.#listed);
+  }
+
+  /** Whether the source had files and now has none, as when it was cleared out after the import. */
+  async #isSourceEmptied(): Promise<boolean> {
+    const { archive, nr } = this.context;
+    return this.#counted.listed + this.survey.skippedFiles === 0 &&
+      await new Imports(archive).made(nr) > 0;
   }
 
   /**

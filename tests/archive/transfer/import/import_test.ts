@@ -109,6 +109,14 @@ Deno.test("an import's turn ends early when a program waits for space", async ()
   assert.ok(originsOn(rig).length > 0 && originsOn(rig).length < 12);
 });
 
+Deno.test("--delete removes nothing if the source has been emptied", async () => {
+  using rig = await imported();
+  const before = originsOn(rig);
+  rig.sh("find src -mindepth 1 -delete");
+  assert.match(`${await rig.import("src", { deletes: true })}`, /the source has no file left/);
+  assert.deepEqual(originsOn(rig), before);
+});
+
 Deno.test("a changed source file gives an error, and a repeated import its new contents", async () => {
   using rig = await imported();
   const [a, large] = [rig.known("a"), rig.known("d/large")];
