@@ -7,7 +7,7 @@
  */
 
 import { basename } from "node:path";
-import { ENODATA, ENOENT, EOPNOTSUPP, errnoText } from "../../../format/errno.ts";
+import { EIO, ENODATA, ENOENT, EOPNOTSUPP, errnoText } from "../../../format/errno.ts";
 import {
   O_DIRECTORY,
   O_NOATIME,
@@ -51,6 +51,12 @@ import {
  * The kernel's size limit for an extended attribute's value, and for the list of attribute names.
  */
 const XATTR_BYTES = 65536;
+
+class FalseSizeError extends FsError {
+  constructor() {
+    super(EIO, "its size is given as 0, but it has contents: copy it with cp");
+  }
+}
 
 /** A directory that is being listed. */
 interface OpenDirectory {
@@ -124,10 +130,19 @@ export class DirectoryListing implements SourceListing {
 
   async #locationOf(inode: Descriptor, stat: Stat, path: string): Promise<SourceLocation | null> {
     if ((stat.mode & S_IFMT) !== S_IFREG) return null;
-    const identity = await fileIdentityOf(stat, await this.#filesystemOf(inode, stat), async () => {
-      await using file = new LiveFile(
-        await inode.openAt(inode.procPath, TO_READ & ~O_NOFOLLOW, path),
-      );
+    const filesystem = await this.#filesystemOf(inode, stat);
+    const open = async () =>
+      new LiveFile(await inode.openAt(inode.procPath, TO_READ & ~O_NOFOLLOW, path));
+    // Nothing else ever reads an empty file. But the placeholder of a cloud document, for example,
+    // shows the size 0 although it has contents.
+    if (stat.size === 0 && !filesystem.keepsCtime) {
+      await using file = await open();
+      if (await file.read(new Uint8Array(1), 0) > 0) {
+        throw new FalseSizeError();
+      }
+    }
+    const identity = await fileIdentityOf(stat, filesystem, async () => {
+      await using file = await open();
       return await headOf(file);
     });
     return { path, ...identity, size: stat.size };
@@ -236,6 +251,7 @@ export class DirectoryListing implements SourceListing {
   }
 
   #failure(path: string, e: unknown) {
+    if (e instanceof FalseSizeError) return this.#problem(path, e.message);
     if (!(e instanceof FsError) || isWhollyAway(e)) throw e;
     const why = e instanceof SourceAwayError ? e.message : errnoText(e.errno);
     return this.#problem(path, `it cannot be read: ${why}`);

@@ -367,6 +367,11 @@ allClear<Case>("the source can go", test, {
       for (const key of objects.keys()) if (key.startsWith("catalog/")) objects.delete(key);
       await says(rig, "restore_point");
     },
+    async "a file has contents although its size is given as 0"(rig) {
+      rig.sh("ln -s /proc/sys/fs/inotify virtual");
+      assert.match(`${await rig.import("virtual/")}`, /its size is given as 0/);
+      await endsWith(rig, "problems");
+    },
     async "a catalog target has no restore point of this era"(rig) {
       await rig.import("x.zip");
       await endsWith(rig, "can go");
