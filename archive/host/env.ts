@@ -130,7 +130,13 @@ export function openTargets(
 ): Omit<HostEnv, "volume"> {
   if (config.targets.values().some(runsPrograms)) startLauncher();
   const clock = systemWallClock(signal),
-    spool = new DirectorySpool(config.spool, owner, clock, config.index);
+    spool = new DirectorySpool(
+      config.spool,
+      owner,
+      clock,
+      config.index,
+      (line) => monitor.log(line),
+    );
   const around = { spool, clock, random: new SystemRandom(), monitor };
   const forTargets = {
     ...around,

@@ -55,10 +55,15 @@ export function tryLockFile(path: string): Disposable | null {
 export function removeIfAbandoned(path: string): void {
   // Let one process at a time do this. Another could remove the file that has replaced this one.
   using turn = tryLockFile(`${path}.breaking`);
-  const ino = turn && statSync(path, { bigint: true, throwIfNoEntry: false })?.ino;
-  if (!ino) return;
+  const holders = turn === null ? [] : holdersOf(path);
+  if (holders.length > 0 && holders.every((pid) => isExiting(pid))) Deno.removeSync(path);
+}
+
+/** Returns the pids of the processes that hold the lock. */
+export function holdersOf(path: string): number[] {
+  const ino = statSync(path, { bigint: true, throwIfNoEntry: false })?.ino;
+  if (!ino) return [];
   // Ignore the device, for which Btrfs and overlayfs give other numbers here than in `stat`.
   const line = new RegExp(`^\\d+: FLOCK +\\w+ +WRITE +(\\d+) \\w+:\\w+:${ino} `, "gm");
-  const holders = [...Deno.readTextFileSync("/proc/locks").matchAll(line)];
-  if (holders.length > 0 && holders.every(([, pid]) => isExiting(+pid))) Deno.removeSync(path);
+  return [...Deno.readTextFileSync("/proc/locks").matchAll(line)].map(([, pid]) => +pid);
 }

@@ -12,11 +12,16 @@ import type { KeptDatabase, Spool, SpoolFile, WallClock } from "../../base/env.t
 import { SpoolError } from "../../base/errors.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { openKeptDatabase } from "./kept_database.ts";
-import { openPrivate, removeIfAbandoned, tryLockFile } from "./lock_file.ts";
+import { readFile } from "../../../fs/sys/host_record.ts";
+import { holdersOf, openPrivate, removeIfAbandoned, tryLockFile } from "./lock_file.ts";
 
 const LOCK_POLL_MS = 20;
 /** After each so many tries, a process that waits for a lock checks whether its holder is dead. */
 const TRIES_PER_CHECK = 250;
+
+/** Whether the process is suspended, as by Ctrl-Z. */
+const isStopped = (pid: number): boolean =>
+  /^State:\s+T/m.test(readFile(`/proc/${pid}/status`) ?? "");
 
 export class DirectorySpool implements Spool {
   /** Several volumes can share a spool, so the name of each lock file includes `fsid`. */
@@ -25,6 +30,7 @@ export class DirectorySpool implements Spool {
     private readonly fsid: string,
     private readonly clock: WallClock,
     private readonly keptPath = path,
+    private readonly log = (_line: string) => {},
   ) {}
 
   freeBytes(): number {
@@ -66,10 +72,19 @@ export class DirectorySpool implements Spool {
 
   async lock(name: string): Promise<Disposable> {
     const path = `${this.path}/${this.fsid}.${name}.lock`;
-    for (let tries = 1;; tries++) {
+    for (let tries = 1, hasWarned = false;; tries++) {
       const lock = this.#inDirectory(() => tryLockFile(path));
       if (lock !== null) return lock;
-      if (tries % TRIES_PER_CHECK === 0) this.#inDirectory(() => removeIfAbandoned(path));
+      if (tries % TRIES_PER_CHECK === 0) {
+        this.#inDirectory(() => removeIfAbandoned(path));
+        const stopped = hasWarned
+          ? undefined
+          : this.#inDirectory(() => holdersOf(path)).find(isStopped);
+        if (stopped !== undefined) {
+          hasWarned = true;
+          this.log(`warning: waiting for ${path}, which the suspended process ${stopped} holds`);
+        }
+      }
       await this.clock.sleep(LOCK_POLL_MS);
     }
   }

@@ -214,6 +214,22 @@ Deno.test("a lock of the spool has one holder for each volume", async () => {
   using _again = await lock("a");
 });
 
+Deno.test("a wait for a lock names the suspended process that holds it", async () => {
+  using at = place();
+  const script = `exec 3>'${at.root}/a.copy.lock'; python3 -c "
+import fcntl, os, signal
+fcntl.flock(3, fcntl.LOCK_EX); print(os.getpid(), flush=True); os.kill(os.getpid(), signal.SIGSTOP)"`;
+  Deno.mkdirSync(at.root, { recursive: true });
+  const holder = new Deno.Command("sh", { args: ["-c", script], stdout: "piped" }).spawn();
+  const reader = holder.stdout.getReader();
+  const pid = parseInt(new TextDecoder().decode((await reader.read()).value)), lines: string[] = [];
+  const clock = { now: Date.now, sleep: () => new Promise<void>((done) => setTimeout(done)) };
+  const log = (line: string) => (lines.push(line), Deno.kill(pid, "SIGCONT"));
+  using _lock = await new DirectorySpool(at.root, "a", clock, at.root, log).lock("copy");
+  await Promise.all([reader.cancel(), holder.status]);
+  assert.match(lines.join(), new RegExp(`^warning: .* suspended process ${pid} holds$`));
+});
+
 testUnless(
   whyNoTmpfs(),
   "looking up a pack reads its folder only after that has changed",
