@@ -132,7 +132,8 @@ Deno.test("noting the names of unsettled files does not keep writers waiting for
   // Each call takes locks from a writer on another node.
   const agent = agentOf(await y.open({ step: () => void (y.now += 100) }));
   const passMs = async (hasWriters: boolean) => {
-    const began = y.now, pressure = { isHigh: false, isUrgent: false, hasWriters };
+    const began = y.now,
+      pressure = { isHigh: false, isUrgent: false, hasWriters, lacksStagingRoom: false };
     await copyPass(agent, { settleMs: Infinity, retriesAll: false, pressure });
     return y.now - began;
   };
