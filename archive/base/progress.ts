@@ -17,7 +17,7 @@ export interface CopiedFile {
 }
 
 /**
- * While writers are blocked and nothing is released, reading a file counts as a step toward room only
+ * While writers are blocked, reading a file counts as a step toward room only
  * until it has been read so many times over. A copy that is given up again and again, because the
  * file changes or the spool fails, would otherwise keep the writers waiting for ever.
  */
@@ -79,10 +79,9 @@ export class AgentProgress {
   hasRequests = false;
   readonly outages = new Outages();
   /**
-   * How many times over each inode was read since writers became blocked, or since `releasedBytes`
-   * last changed. Null while no writer is blocked.
+   * How many times over each inode was read since writers became blocked. Null while they are not.
    */
-  #readings: { releasedBytes: number; byIno: Map<number, number> } | null = null;
+  #readings: Map<number, number> | null = null;
 
   /**
    * Whether the mount is known to have been idle since the caller read `changes` from this object.
@@ -103,19 +102,15 @@ export class AgentProgress {
   }
 
   noteWriters(areBlocked: boolean): void {
-    if (areBlocked) this.#readings ??= { releasedBytes: this.releasedBytes, byIno: new Map() };
-    else this.#readings = null;
+    this.#readings = areBlocked ? this.#readings ?? new Map() : null;
   }
 
   /** Returns how many times over the inode has been read, or 0 if no writer is blocked. */
   #addReading(ino: number, share: number): number {
-    const { releasedBytes } = this;
     if (this.#readings === null) return 0;
-    if (this.#readings.releasedBytes !== releasedBytes || this.#readings.byIno.size > MOST_FILES) {
-      this.#readings = { releasedBytes, byIno: new Map() };
-    }
-    const { byIno } = this.#readings, times = (byIno.get(ino) ?? 0) + share;
-    byIno.set(ino, times);
+    if (this.#readings.size > MOST_FILES) this.#readings.clear();
+    const times = (this.#readings.get(ino) ?? 0) + share;
+    this.#readings.set(ino, times);
     return times;
   }
 }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { AgentProgress } from "../../../archive/base/progress.ts";
 
-Deno.test("reading one file over and over is no step toward room, until something is released", () => {
+Deno.test("reading one file over and over is no step toward room while writers are blocked", () => {
   const progress = new AgentProgress();
   const stepsOfReadings = (ino: number, times: number) => {
     const before = progress.stepsTowardRoom;
@@ -20,5 +20,7 @@ Deno.test("reading one file over and over is no step toward room, until somethin
     4,
   ]);
   progress.releasedBytes += 1000;
+  assert.equal(stepsOfReadings(1, 1), 0, "another user's small file was released");
+  progress.noteWriters(false);
   assert.equal(stepsOfReadings(1, 1), 4);
 });
