@@ -92,8 +92,7 @@ for (const status of [504, 503]) {
     const credentials = `${dir.path}/keys`;
     Deno.writeTextFileSync(credentials, "ID:SECRET");
     using source = new BucketReader({ s3: `${server.endpoint}/old`, credentials }, ENV);
-    server.fault = () =>
-      new Response("<html>", { status, headers: { "content-type": "text/html" } });
+    server.fault = () => new Response("no healthy upstream", { status });
     const read = (path: string) =>
       assert.rejects(source.open({ path, identity: "1", size: 9 }).read(new Uint8Array(9), 0), {
         name: "SourceAwayError",

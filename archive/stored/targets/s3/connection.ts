@@ -134,8 +134,8 @@ const statusOf = (e: Error): number =>
  */
 export const isUnanswered = (e: Error): boolean =>
   !(e instanceof TargetError) &&
-  // A load balancer sends 503 with a web page when no server behind it answers.
-  (NO_ANSWER.includes(statusOf(e)) || statusOf(e) === 503 && isFromProxy(e));
+  // A load balancer sends a 503 of its own when no server behind it answers.
+  (NO_ANSWER.includes(statusOf(e)) || statusOf(e) === 503 && !isFromS3(e));
 
 const headersOf = (e: Error): Readonly<Record<string, string>> =>
   (e as { $response?: { headers?: Record<string, string> } }).$response?.headers ?? {};
