@@ -157,7 +157,10 @@ export class Forecaster {
     const backlog = agent.progress.backlog = blocked.backlog;
     agent.progress.noteWriters(blocked.isOn);
     const hasProgress = isCopying || hasGained || (hasFreed && backlog === null);
-    const hasNoWork = this.#hasFoundNothing || total - free <= above * total;
+    // A search that finds nothing ends the count only with the wait that it belongs to. A mount
+    // ignores a lone refusal, so searches with changing results would keep that writer waiting.
+    const hasEnded = this.#hasFoundNothing && this.#longestWaitMs < this.#stall.ms;
+    const hasNoWork = hasEnded || total - free <= above * total;
     if (hasProgress || hasNoWork) this.#stall.reset();
     else if (isAsked) this.#stall.add(ms, isOutage);
     if (!isAsked) this.#hasFoundNothing = false;

@@ -111,6 +111,21 @@ crowdTest("a file that keeps changing in place does not keep a hopeless writer w
   assert.ok(rig.now - began < 20_000, `after ${rig.now - began} ms`);
 });
 
+crowdTest("a file that changes just before each copy ends keeps a writer only for write_wait", {
+  writeWaitMs: 60_000,
+  chunkBytes: FILE,
+}, async (crowd, rig) => {
+  const bytes = 5 / 8 * DEVICE, { ino } = rig.file("database", bytes);
+  void (async () => {
+    for (; !crowd.isOver; await rig.sleep(700 * bytes / RATE)) {
+      rig.disk.edit(ino).dataVersion++, rig.disk.edit(ino).dataSeq = rig.disk.seq;
+    }
+  })();
+  let errno: number | undefined;
+  crowd.save(undefined, DEVICE / 2).catch((e) => errno = e.errno);
+  await crowd.until(() => errno === ENOSPC, 150_000);
+});
+
 crowdTest(
   "a file that is only kept open is copied and released like any other",
   {},
