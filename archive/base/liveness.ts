@@ -70,6 +70,8 @@ export interface CallOptions<T> {
   readonly path?: string;
   /** Called when the call is refused or given up. */
   readonly abort?: (reason: SilenceError) => void;
+  /** Returns false for a result that is no sign of life, such as a gateway's own error. */
+  readonly isFromServer?: (result: T) => boolean;
   /** Receives the result of a call that was given up, for example to close it. */
   readonly discard?: (result: T) => void;
 }
@@ -155,7 +157,8 @@ export class Liveness implements Disposable {
       this.#calls.add(call);
       Promise.try(work).then((result) => {
         end();
-        if (call.waitedMs > 0 || !this.options.isInKernel) this.#noteAnswer();
+        const wasAsked = call.waitedMs > 0 || !this.options.isInKernel;
+        if (wasAsked && (options.isFromServer?.(result) ?? true)) this.#noteAnswer();
         if (call.giveUp === null) options.discard?.(result);
         else resolve(result);
       }, (e) => {

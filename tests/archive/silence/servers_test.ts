@@ -49,6 +49,28 @@ const FAULTS: Record<string, [RegExp, (back: Promise<Response>) => Response | Pr
     "is gone behind its gateway": [/HTTP 502/, () => new Response(null, { status: 502 })],
   };
 
+Deno.test("a balancer's own 503 does not end a bucket's silence", async () => {
+  await using server = new FaultyS3();
+  using target = bucketAt(server);
+  const { liveness } = target.connection, arrived = Promise.withResolvers<void>();
+  const sent = Promise.withResolvers<void>();
+  await target.store("a", sourceOf(new Uint8Array(9)));
+  server.fault = async ({ key }) => {
+    if (key !== "probe-alive") await (arrived.resolve(), sent.promise);
+    return new Response("no healthy upstream", { status: 503 });
+  };
+  let puts = 0;
+  const { fault } = server;
+  server.fault = (call, serve) => (puts += Number(call.op === "PUT"), fault(call, serve));
+  // A transfer of this size outlasts the finding that the server is silent.
+  const store = assert.rejects(target.store("b", sourceOf(new Uint8Array(1 << 20))));
+  await arrived.promise;
+  await until(() => liveness.refusal());
+  sent.resolve();
+  await store;
+  assert.ok(puts <= 1 && liveness.refusal() !== null);
+});
+
 for (const [what, [reason, fault]] of Object.entries(FAULTS)) {
   Deno.test(`a bucket that ${what} gets only probes, until it answers one`, async () => {
     await using server = new FaultyS3();

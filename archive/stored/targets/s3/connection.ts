@@ -28,7 +28,7 @@ import { KeyCache } from "./key_cache.ts";
 import { PartBuffers } from "./part_buffers.ts";
 import { UploadWindow } from "./upload_window.ts";
 import { proxyVariableFor } from "./proxy.ts";
-import { Transport, type WaitOptions } from "./transport.ts";
+import { GATEWAY_STATUSES, Transport, type WaitOptions } from "./transport.ts";
 
 export interface RetryLimits {
   readonly deadlineMs: number;
@@ -80,8 +80,6 @@ const LONG_WAITS = {
 const SIGN_OF_LIFE = "probe-alive";
 const PASSING_CODES = /^(RequestTime|OperationAborted)/;
 const STALE_KEYS = /^(ExpiredToken|InvalidToken|TokenRefreshRequired|InvalidAccessKeyId)/;
-/** With these statuses, a gateway reports that the server behind it has not answered. */
-const GATEWAY_STATUSES = [502, 504, 524];
 const NO_ANSWER = [0, ...GATEWAY_STATUSES];
 /**
  * A clock difference that is worth reporting. Servers refuse signatures that are off by 5 or 15

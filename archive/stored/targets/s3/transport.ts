@@ -61,6 +61,12 @@ export interface WaitOptions {
 const mentions = (e: unknown, word: string): boolean =>
   e instanceof Error && (e.message.includes(word) || mentions(e.cause, word));
 
+/** With these statuses, a gateway reports that the server behind it has not answered. */
+export const GATEWAY_STATUSES = [502, 504, 524];
+
+const mayBeFromGateway = ({ statusCode, headers }: HttpReply): boolean =>
+  GATEWAY_STATUSES.includes(statusCode) || statusCode === 503 && !("x-amz-request-id" in headers);
+
 export class Transport {
   readonly #client: Deno.HttpClient;
   readonly #agent: http.Agent;
@@ -84,11 +90,13 @@ export class Transport {
 
   async handle({ method, path, query, headers, body }: SignedRequest, options: WaitOptions = {}) {
     const ending = new AbortController(), { longWait, abortSignal } = options;
+    let isFromServer = true;
     const inTime = <T>(wait: () => Promise<T>, long: LongWait | undefined, bytes = 0) =>
       abortSignal !== undefined ? wait() : this.liveness.call(wait, {
         deadlineMs: long?.deadlineMs ?? this.deadlineMs + slowestMs(bytes),
         graceMs: (long?.graceMs ?? 0) + slowestMs(bytes),
         abort: (reason) => ending.abort(reason),
+        isFromServer: () => isFromServer,
       });
     const search = Object.entries(query).map((pair) => pair.map(encodeURIComponent).join("="));
     const send = () =>
@@ -97,6 +105,9 @@ export class Transport {
         headers: { ...headers, "accept-encoding": "identity" },
         body: body ?? null,
         signal: abortSignal ?? ending.signal,
+      }).then((reply) => {
+        isFromServer = !mayBeFromGateway(reply);
+        return reply;
       });
     const reply = await inTime(send, longWait, body?.length);
     const reader = reply.body?.getReader(), forBody = longWait?.coversBody ? longWait : undefined;
