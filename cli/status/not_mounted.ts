@@ -46,6 +46,7 @@ export function whyNotMounted(volume: Definition): string[] {
   ];
   const { unit } = volume;
   if (causes.length > 0 || unit === null) return causes;
-  const isStopped = ask("systemctl", "is-active", unit).said === "inactive";
+  const isStopped =
+    ask("systemctl", "show", "--value", "-p", "ActiveState", unit).said === "inactive";
   return isStopped ? [`its unit is stopped: run \`systemctl start ${unit}\``] : [];
 }

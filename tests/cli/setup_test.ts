@@ -13,7 +13,7 @@ const HOST = String.raw`
   rm -rf /etc/scoutfs; : >/etc/fstab; PATH=$PWD/bin:$PATH; export SCOUTFS_RUNTIME_DIR=$PWD/run
   tool() { printf '#!/bin/sh\n%s\n' "$2" >bin/$1; chmod +x bin/$1; }
   tool systemctl 'case $* in *LoadState*) echo loaded;; *ActiveState*) grep -qs start did && echo activating || echo inactive;;
-    is-enabled*) grep -qs "enable $2" did;; *) echo "$*" >>did;; esac'
+    is-enabled*) grep -qs "enable $2" did;; list-jobs*) ;; *) echo "$*" >>did;; esac'
   tool timedatectl 'echo yes'; tool fence 'touch fenced'; tool fence.check '[ -z "$1" ] || { echo no session; exit 1; }'
   scoutfs() { "$DENO" run -A --no-check "$PROGRAM" "$@"; }
   scoutfs mkfs -Q0,127.0.0.1,$PORT -Q1,127.0.0.2,$PORT -Q2,127.0.0.3,$PORT --size 1G meta data
@@ -88,7 +88,7 @@ const SINGLE = String.raw`
   scoutfs mkfs -f --size 1G meta data; ip addr add 10.9.0.1/32 dev lo
   setup() { scoutfs setup "$@"; }
   tool systemctl 'case $* in *LoadState*) echo loaded;; *ActiveState*) [ -e did ] && echo active || echo inactive;;
-    *NRestarts*) echo 0;; is-enabled*) false;; *) echo "$*" >>did;; esac'
+    *NRestarts*) echo 0;; is-enabled*) false;; list-jobs*) ;; *) echo "$*" >>did;; esac'
   refused 'controller is of no use.*change-quorum-config' meta data vol --fence ipmi --controller 10.9.0.1=a
   refused 's3.key is missing' meta data vol --archive http://127.0.0.1:1/bucket
   refused 'as https://HOST/BUCKET' meta data vol --archive s3://bucket
