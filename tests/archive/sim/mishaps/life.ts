@@ -68,8 +68,12 @@ export class MishapLife {
     await opening(runOnce)(site.env());
     // Later an import is rare, since it needs a volume that the storms have left able to take files.
     if (this.seed % 10 === 2) await this.#happen("source is imported");
+    // By chance alone, a volume seldom has a snapshot to go back to.
+    const goesBack = this.seed % 10 === 7;
+    if (goesBack) this.#mishaps.takeBackups();
     for (let episode = 0; episode < EPISODES; episode++) {
       await this.#storm(2);
+      if (goesBack && episode === 0) await this.#happen("volume goes back");
       for (let left = world.pick([1, 1, 2]); left > 0; left--) {
         await this.#happen(world.pick(AT_REST));
         await this.#look();
