@@ -4,6 +4,7 @@
  */
 
 import assert from "node:assert/strict";
+import { startLauncher } from "../../../archive/stored/targets/launcher.ts";
 import { sampleOr } from "../../helpers/long.ts";
 import { mountTest } from "../../helpers/volume.ts";
 import { loseAndRecover, TABLE } from "./administrator.ts";
@@ -21,6 +22,10 @@ Deno.test("each row of the recovery page's table is among the losses", () => {
   );
   assert.deepEqual(new Set(rows), new Set(TABLE));
 });
+
+// The agents run in this process, whose launcher outlasts them. Start it before the volume's
+// variables are set, or it would count as a process of the volume that never ends.
+startLauncher();
 
 const which = sampleOr("a fixed sample of losses", "each loss, and every pair");
 mountTest(`the messages lead out of ${which}`, { dataBytes: 64 << 20 }, async (volume) => {
