@@ -101,6 +101,8 @@ class Importer {
    * it.
    */
   #hasGap = false;
+  /** Whether the source has an excluded path, at or below which there may be files. */
+  #hasExcluded = false;
   readonly #droppedXattrs = new Set<string>();
 
   constructor(
@@ -137,6 +139,7 @@ class Importer {
   readonly #visit: IsExcluded = (path, isDirectory) => {
     const isExcluded = this.#isExcluded(path, isDirectory);
     this.labels.notice(path, isExcluded);
+    this.#hasExcluded ||= isExcluded;
     return isExcluded;
   };
 
@@ -188,7 +191,7 @@ class Importer {
   /** Whether the source had files and now has none, as when it was cleared out after the import. */
   async #isSourceEmptied(): Promise<boolean> {
     const { archive, nr } = this.context;
-    return this.#counted.listed + this.survey.skippedFiles === 0 &&
+    return !this.#hasExcluded && this.#counted.listed + this.survey.skippedFiles === 0 &&
       await new Imports(archive).made(nr) > 0;
   }
 
