@@ -54,6 +54,8 @@ export interface LivenessOptions {
   readonly onLateProbe?: (() => void) | undefined;
   /** The usual deadline of the calls. If it is less than `SILENCE_MS`, it replaces that time. */
   readonly deadlineMs?: number | undefined;
+  /** Replaces `SILENCE_MS`, for calls that often take longer than that. */
+  readonly silenceMs?: number;
   readonly startTimer?: StartTimer | undefined;
 }
 
@@ -107,7 +109,7 @@ export class Liveness implements Disposable {
 
   constructor(private readonly options: LivenessOptions) {
     this.#startTimer = options.startTimer ?? systemTimer;
-    this.#silenceMs = Math.min(options.deadlineMs ?? Infinity, SILENCE_MS);
+    this.#silenceMs = Math.min(options.deadlineMs ?? Infinity, options.silenceMs ?? SILENCE_MS);
   }
 
   /** A call is slow after one tick. A probe has the rest of `#silenceMs`. */

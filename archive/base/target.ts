@@ -17,6 +17,8 @@ export interface TargetServer {
   isSilent(): boolean;
   probe(): void;
   presumeSilent(): void;
+  /** The error with which a store would fail at once although the target answers, or null. */
+  storeRefusal?(): FsError | null;
 }
 
 /** Bytes that can be read again and in any order. */

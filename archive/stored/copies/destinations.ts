@@ -140,12 +140,14 @@ export class Destinations {
 
   /**
    * Like `reach`, but also returns an error during the pause after a failed store, while a
-   * drive is stalled, or after a drain.
+   * drive is stalled or a bucket's uploads hang, or after a drain.
    */
   async writable(name: string): Promise<string | FsError> {
-    const id = this.#pauseOf(name)?.error ?? stallOf(this.archive.targets.get(name)!) ??
-      await this.reach(name);
+    const target = this.archive.targets.get(name)!;
+    const id = this.#pauseOf(name)?.error ?? stallOf(target) ?? await this.reach(name);
     if (id instanceof FsError) return id;
+    const refusal = target.server?.storeRefusal?.();
+    if (refusal) return this.#noteState(name, refusal), refusal;
     return await new StoreFence(this.archive, name, id).requireOpen().then(
       () => id,
       rethrowIfFatal,

@@ -114,6 +114,7 @@ function lazyS3(name: string, settings: S3Settings, env: TargetEnv & S3Env): Rem
       isSilent: () => Boolean(target?.connection.liveness.refusal()),
       probe: () => withLiveness((liveness) => liveness.probe()),
       presumeSilent: () => withLiveness((liveness) => liveness.presumeSilent()),
+      storeRefusal: () => target?.connection.uploadRefusal() ?? null,
     },
     isCold: isCold(settings),
     readCost: isCold(settings) ? "thaw" : "request",

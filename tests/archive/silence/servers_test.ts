@@ -95,6 +95,35 @@ for (const [what, [reason, fault]] of Object.entries(FAULTS)) {
   });
 }
 
+Deno.test("a bucket whose uploads hang gets only probes for them, and is still read", async () => {
+  await using server = new FaultyS3();
+  using target = bucketAt(server);
+  const back = Promise.withResolvers<Response>(), source = sourceOf(new Uint8Array(9000));
+  const refusal = { kind: "unavailable", message: /answers small requests, but no uploads/ };
+  await target.store("a", source);
+  const hung: string[] = [];
+  server.fault = ({ key, body }) => body.length > 1400 ? (hung.push(key), back.promise) : undefined;
+  await assert.rejects(target.store("b", source), refusal);
+  await assert.rejects(target.store("c", source), refusal);
+  assert.equal(await target.sizeOf("a"), 9000);
+  assert.deepEqual(hung.filter((key) => key !== "packs/probe-upload"), ["b"]);
+  server.fault = () => {};
+  back.resolve(new Response());
+  await until(() => !target.connection.uploadRefusal());
+  await target.store("c", source);
+  await until(() => server.uploads.size === 0);
+  assert.deepEqual([...server.objects.keys()], ["a", "c"]);
+});
+
+Deno.test("a slow upload goes on while the bucket takes others", async () => {
+  await using server = new FaultyS3();
+  using target = bucketAt(server);
+  const isProbedOften = () => server.ops.filter((op) => op === "abort").length > 4;
+  server.fault = ({ op }, serve) => op === "PUT" ? until(isProbedOften).then(serve) : undefined;
+  await target.store("a", sourceOf(new Uint8Array(90_000)));
+  assert.equal(server.ops.filter((op) => op === "PUT").length, 1);
+});
+
 Deno.test("a bucket whose credentials_command hangs fails at once, and names the command", async () => {
   await using server = new FaultyS3();
   using dir = temporary();

@@ -1,7 +1,8 @@
 /**
  * Wraps the SDK's client for one bucket. Every S3 request passes through this file, which retries
  * it after temporary failures, and turns a final failure into a message with advice. While the
- * server is silent (base/liveness.ts), a request fails at once.
+ * server is silent (base/liveness.ts), a request fails at once. While only its uploads hang, a write
+ * fails at once.
  *
  * Invariants:
  * - The SDK never contacts a cloud's metadata address, because it is given every setting that it
@@ -26,6 +27,7 @@ import { adviceFor, clockText, type Verb } from "./advice.ts";
 import { originOfKeys } from "./credentials.ts";
 import { KeyCache } from "./key_cache.ts";
 import { PartBuffers } from "./part_buffers.ts";
+import { PROBE_BYTES, probeUpload } from "./upload_probe.ts";
 import { UploadWindow } from "./upload_window.ts";
 import { proxyVariableFor } from "./proxy.ts";
 import { GATEWAY_STATUSES, Transport, type WaitOptions } from "./transport.ts";
@@ -76,6 +78,11 @@ const LONG_WAITS = {
    */
   complete: { deadlines: 30, slowdown: 1, graces: 5, coversBody: true },
 };
+/**
+ * Uploads count as hanging after this many deadlines. A part often takes longer than one, and each
+ * probe of the uploads is billed.
+ */
+const UPLOAD_DEADLINES = 3;
 /** The key that a probe asks for. No such object exists, but any reply will do. */
 const SIGN_OF_LIFE = "probe-alive";
 const PASSING_CODES = /^(RequestTime|OperationAborted)/;
@@ -193,6 +200,8 @@ export class S3Connection implements Disposable {
   readonly buffers = new PartBuffers();
   readonly window = new UploadWindow();
   readonly liveness: Liveness;
+  /** Whether the server takes uploads, which it can fail to do while it answers all else. */
+  readonly #uploads: Liveness;
   #client: S3 | null = null;
   readonly #keys = new KeyCache(this);
   readonly #noted = new Set<string>();
@@ -211,18 +220,23 @@ export class S3Connection implements Disposable {
     this.clock = env.clock;
     this.address = bucketAddress(settings);
     this.liveness = new Liveness({
-      probe: (signal) => this.#probe(signal),
+      probe: (abortSignal) =>
+        this.#probe((s3) => s3.headObject(this.object(SIGN_OF_LIFE), { abortSignal })),
       isInKernel: false,
       onLateProbe: env.onLateProbe,
       deadlineMs: retryLimits.deadlineMs,
     });
+    this.#uploads = new Liveness({
+      probe: (signal) => this.#probe((s3) => probeUpload(this, s3, signal)),
+      isInKernel: false,
+      silenceMs: UPLOAD_DEADLINES * retryLimits.deadlineMs,
+    });
   }
 
   /** Rejects only if the server gives no answer. Each request reports other failures by itself. */
-  async #probe(abortSignal: AbortSignal): Promise<void> {
+  async #probe(ask: (s3: S3) => Promise<unknown>): Promise<void> {
     try {
-      await (this.#client ??= this.#connect())
-        .headObject(this.object(SIGN_OF_LIFE), { abortSignal });
+      await ask(this.#client ??= this.#connect());
     } catch (e) {
       if (isUnanswered(e as Error)) throw e;
     }
@@ -261,6 +275,26 @@ export class S3Connection implements Disposable {
     return { longWait: { deadlineMs, graceMs: graces * usualMs, coversBody } };
   }
 
+  /** Sends a request that carries `bytes` of an object. It is given up if all uploads hang. */
+  sendBody<T>(bytes: number, send: (options: WaitOptions) => Promise<T>): Promise<T> {
+    const ending = new AbortController();
+    const options = { ...this.longWait("send", bytes), giveUp: ending.signal };
+    return this.#uploads.call(() => send(options), {
+      deadlineMs: Infinity,
+      graceMs: slowestMs(bytes),
+      abort: (reason) => ending.abort(reason),
+      isFromServer: () => bytes >= PROBE_BYTES,
+    });
+  }
+
+  /** Returns the error with which a write would fail at once because uploads hang, or null. */
+  uploadRefusal(): TargetError | null {
+    if (this.#uploads.refusal() === null) return null;
+    const line = `${this.address.url} answers small requests, but no uploads: ` +
+      "check the network's MTU, firewalls and proxies, and the server's disks";
+    return this.failure(line);
+  }
+
   failure(message: string, kind: TargetFailure = "unavailable"): TargetError {
     return new TargetError(this.name, kind, message);
   }
@@ -297,6 +331,8 @@ export class S3Connection implements Disposable {
         const why = `${originOfKeys(this.settings)}: ${silence.message}`;
         throw new TargetError(this.name, "unavailable", why, true);
       }
+      const hanging = verb === "write" ? this.uploadRefusal() : null;
+      if (hanging !== null) throw hanging;
       try {
         if (this.#keys.areLacking) await this.#awaitKeys();
         return await attempt(this.#client ??= this.#connect());
@@ -442,6 +478,7 @@ export class S3Connection implements Disposable {
 
   [Symbol.dispose](): void {
     this.liveness[Symbol.dispose]();
+    this.#uploads[Symbol.dispose]();
     this.#client?.destroy();
     this.#client = null;
     this.buffers[Symbol.dispose]();

@@ -56,6 +56,8 @@ export interface WaitOptions {
   /** Set only for a probe, which is sent although the server is silent, and ends by this signal. */
   readonly abortSignal?: AbortSignal;
   readonly longWait?: LongWait;
+  /** Ends a request that its caller has given up. */
+  readonly giveUp?: AbortSignal;
 }
 
 const mentions = (e: unknown, word: string): boolean =>
@@ -89,7 +91,9 @@ export class Transport {
   }
 
   async handle({ method, path, query, headers, body }: SignedRequest, options: WaitOptions = {}) {
-    const ending = new AbortController(), { longWait, abortSignal } = options;
+    const ending = new AbortController(), { longWait, abortSignal, giveUp } = options;
+    giveUp?.throwIfAborted();
+    giveUp?.addEventListener("abort", () => ending.abort(giveUp.reason));
     let isFromServer = true;
     const inTime = <T>(wait: () => Promise<T>, long: LongWait | undefined, bytes = 0) =>
       abortSignal !== undefined ? wait() : this.liveness.call(wait, {

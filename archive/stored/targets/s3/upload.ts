@@ -160,7 +160,7 @@ export class Upload {
     await this.#write(async (s3) => {
       const command = new PutObjectCommand({ ...input, ...await this.#condition(s3) });
       command.middlewareStack.add(checksums, { step: "build" });
-      return s3.send(command, this.connection.longWait("send", Body.length));
+      return this.connection.sendBody(Body.length, (options) => s3.send(command, options));
     });
   }
 
@@ -270,7 +270,7 @@ export class Upload {
     return await this.#write(async (s3) => {
       const command = new UploadPartCommand({ ...upload, PartNumber, Body });
       command.middlewareStack.add(checksums, { step: "build" });
-      return (await s3.send(command, this.connection.longWait("send", Body.length))).ETag;
+      return (await this.connection.sendBody(Body.length, (how) => s3.send(command, how))).ETag;
     });
   }
 }
