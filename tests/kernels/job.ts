@@ -51,10 +51,16 @@ let npmCache: string | undefined;
 
 /** Returns the host's folder of npm packages, after filling it, since a guest cannot download. */
 function filledNpmCache(): string {
-  const deno = quoted(Deno.execPath());
-  return npmCache ??= JSON.parse(
-    sh(`cd ${quoted(root)}; ${deno} install --quiet --frozen >&2; ${deno} info --json`),
-  ).npmCache as string;
+  if (npmCache !== undefined) return npmCache;
+  const deno = `cd ${quoted(root)}; ${quoted(Deno.execPath())}`;
+  const folder: string = JSON.parse(sh(`${deno} info --json`)).npmCache;
+  // A dynamic import also asks for the registry's description of each package. `deno install`
+  // skips that description if `deno task` has already fetched the package itself.
+  const { imports } = JSON.parse(Deno.readTextFileSync(`${root}deno.json`));
+  const described = Number(sh(`find ${quoted(folder)} -maxdepth 4 -name registry.json | wc -l`));
+  const reload = described < Object.keys(imports).length ? "--reload=npm:" : "";
+  sh(`${deno} install --quiet --frozen ${reload} >&2`);
+  return npmCache = folder;
 }
 
 /** Locks the first cache of Deno that no other guest uses. Later guests find its compiled code. */
