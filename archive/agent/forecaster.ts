@@ -28,6 +28,7 @@ import { survey, type SurveyedFile } from "../stored/copies/survey.ts";
 import type { Agent } from "../agent.ts";
 import { requeueReassigned } from "../transfer/copy/reassigned.ts";
 import type { Member } from "../transfer/nodes/member.ts";
+import { CopyOrder } from "../transfer/space/copy_order.ts";
 import type { Pressure } from "../transfer/space/pressure.ts";
 import { alertUnfinished } from "../transfer/space/oversized.ts";
 import { isHopeless, type Need, prospectOf, Stall } from "../transfer/space/prospect.ts";
@@ -107,6 +108,7 @@ export class Forecaster {
   #longestWaitMs = 0;
   readonly #blocked = new BlockedWriters();
   #stepsTowardRoom = 0;
+  readonly #order = new CopyOrder();
   #uncopiedMs = 0;
   #stall = new Stall();
   /** What the writers needed at the last search, and what that search found for them. */
@@ -161,7 +163,9 @@ export class Forecaster {
     // ignores a lone refusal, so searches with changing results would keep that writer waiting.
     const hasEnded = this.#hasFoundNothing && this.#longestWaitMs < this.#stall.ms;
     const hasNoWork = hasEnded || total - free <= above * total;
-    if (hasProgress || hasNoWork) this.#stall.reset();
+    if (hasProgress || hasNoWork || !isAsked) this.#order.restart();
+    const awaitsTurn = isAsked && this.#order.isAdvancing(agent, this.member.peers) && !isOutage;
+    if (hasProgress || hasNoWork || awaitsTurn) this.#stall.reset();
     else if (isAsked) this.#stall.add(ms, isOutage);
     if (!isAsked) this.#hasFoundNothing = false;
     const isStalled = this.#stall.ms > policy.writeWaitMs;

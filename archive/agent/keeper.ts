@@ -199,9 +199,13 @@ export async function keep(
     ...table({
       pressure,
       copying: copying(pressure, async (agent) => {
-        await agent.volume.sync();
-        const { settleMs } = agent.policy;
-        return await copyPass(agent, { settleMs, retriesAll: false, member, pressure });
+        const { policy: { settleMs }, clock, progress } = agent, began = clock.now();
+        try {
+          await agent.volume.sync();
+          return await copyPass(agent, { settleMs, retriesAll: false, member, pressure });
+        } finally {
+          progress.lastPassAt = began;
+        }
       }),
       repairing,
       catalog: new CatalogJobs(async (agent) => {
@@ -215,7 +219,9 @@ export async function keep(
     ...wholePasses(term, () => pressure.hasWriters),
   ]);
   agent.monitor.keeperJobs = () => scheduler.states;
+  agent.progress.lastPassAt = 0;
   await scheduler.run(agent, end);
+  agent.progress.lastPassAt = undefined;
   agent.monitor.keeperJobs = () => [];
   agent.monitor.writers = { mounts: 0, waitedMs: 0 };
 }

@@ -61,6 +61,13 @@ export class AgentProgress {
   stepsTowardRoom = 0;
   /** The file of the last step that `stepsTowardRoom` has counted. */
   workingOn: Pick<CopiedFile, "ino" | "dataSeq"> | undefined;
+  /** Counts the steps of copying the other files, which free no space for the blocked writers. */
+  otherSteps = 0;
+  /**
+   * When the keeper's last completed copy pass began, or 0 during its first pass. Undefined if this
+   * process is not the keeper.
+   */
+  lastPassAt: number | undefined;
   /**
    * A counter that grows whenever the mount reports a change or has programs waiting for offline
    * data. Null if the mount does not report changes, or this process is not watching for them.
@@ -96,7 +103,8 @@ export class AgentProgress {
     const brings = backlog === null ||
       !this.openForWriting.has(ino) &&
         freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
-    if (!brings || this.#addReading(ino, share) > MOST_READINGS) return;
+    if (this.#addReading(ino, share) > MOST_READINGS) return;
+    if (!brings) return void this.otherSteps++;
     this.stepsTowardRoom++;
     this.workingOn = { ino, dataSeq };
   }

@@ -329,6 +329,10 @@ export interface RosterEntry {
   readonly stepsTowardRoom?: number;
   /** The file of the last such step. Older agents omit it. */
   readonly workingOn?: { readonly ino: number; readonly dataSeq: number } | undefined;
+  /** A counter that increases while the agent copies any other file. Older agents omit it. */
+  readonly otherSteps?: number;
+  /** When the keeper's last completed copy pass began, or 0. Other agents and older ones omit it. */
+  readonly lastPassAt?: number | undefined;
   /** The names of the targets that fail for this agent. Older agents omit it. */
   readonly failing?: readonly string[];
   /** The bytes of the packs that the agent is storing. Older agents omit it. */

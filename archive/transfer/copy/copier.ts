@@ -32,7 +32,7 @@ import { clipped, lengthOf } from "../../stored/pack/sparse_map.ts";
 import type { Cut } from "../../stored/pack/writer.ts";
 import { DAMAGE_ALERT, markingDamaged } from "../../stored/state/damage.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
-import { type Origin, originOf } from "../../stored/state/origin.ts";
+import { awaitsItsImport, type Origin, originOf } from "../../stored/state/origin.ts";
 import { IMPORTED, TO_COPY } from "../../stored/state/queues.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
@@ -52,6 +52,7 @@ import { Blocked } from "./blocked_targets.ts";
 import type { OpenPack } from "./closed_packs.ts";
 import { OpenPacks } from "./open_packs.ts";
 import { Pacer } from "./pacer.ts";
+import { type IsSpaceAwaited, Turn, TurnOverError } from "./turn.ts";
 import { unchangedPieces } from "./unchanged.ts";
 import { retryNames, tryingAgain } from "../../stored/copies/retries.ts";
 import { stageFile } from "../stage/stage_file.ts";
@@ -83,6 +84,14 @@ const GROUP_IMPORTED = 256;
 const SURVEY_MS = 300_000;
 
 type AddPiece = (fetched: Fetched) => Promise<void>;
+
+/** The reasons for which the agent interrupts its copying. A command has none. */
+export interface Interruptions {
+  /** Once this returns true, `add` starts no further file. */
+  readonly isCalledOff?: (() => boolean) | undefined;
+  /** While this returns true, a large file that frees no space is copied in turns (turn.ts). */
+  readonly isSpaceAwaited?: IsSpaceAwaited | undefined;
+}
 
 const byPath = (a: SurveyedFile, b: SurveyedFile): number => a.paths[0] < b.paths[0] ? -1 : 1;
 
@@ -116,11 +125,10 @@ export class Copier implements AsyncDisposable {
    */
   #lastAddAt: number;
 
-  /** Once `isCalledOff` returns true, `add` starts no further file. */
   constructor(
     private readonly agent: Agent,
     private readonly tell: TellOutcome,
-    private readonly isCalledOff = () => false,
+    private readonly interruptions: Interruptions = {},
   ) {
     this.packs = new OpenPacks(agent, tell);
     this.#pacer = new Pacer(agent);
@@ -131,7 +139,7 @@ export class Copier implements AsyncDisposable {
    * Copies the files that need it. `committedSeq` must have been read before they were surveyed.
    */
   async add(files: readonly SurveyedFile[], copies: Copies, committedSeq: number): Promise<void> {
-    const { clock } = this.agent, due: SurveyedFile[] = [];
+    const { clock } = this.agent, { isCalledOff } = this.interruptions, due: SurveyedFile[] = [];
     let surveyedAt = this.#lastAddAt, copied = new Map<number, SurveyedFile>(), done = 0;
     this.#lastAddAt = clock.now();
     const written = await filesBeingWritten(this.agent);
@@ -147,7 +155,7 @@ export class Copier implements AsyncDisposable {
     const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
     for await (const [group, contents] of groups) {
       for (const file of group) {
-        if (this.isCalledOff()) break;
+        if (isCalledOff?.()) break;
         if (clock.now() - surveyedAt >= SURVEY_MS) {
           surveyedAt = clock.now();
           copied = await this.#copiedMeanwhile(due.slice(done));
@@ -157,7 +165,7 @@ export class Copier implements AsyncDisposable {
         else await this.#copy(file, copies, contents.get(file) ?? null);
         done++;
       }
-      if (this.isCalledOff()) break;
+      if (isCalledOff?.()) break;
     }
     await this.#endBatch();
   }
@@ -327,6 +335,7 @@ export class Copier implements AsyncDisposable {
     const { agent, packs } = this, { info } = file, names = file.rule!.copies;
     const read = (cut: Cut) => this.#counted(file, contents.read(cut));
     const pieceLimit = packs.pieceLimit(names);
+    const turn = isChanging || contents.mustBeReadWhole ? null : await this.#turnOf(file);
     let ranges: Promise<Range[]> | undefined;
     const dataRanges = () => ranges ??= Array.fromAsync(contents.dataRanges());
     const same = contents.mustBeReadWhole
@@ -343,6 +352,7 @@ export class Copier implements AsyncDisposable {
         const data = kept.length === 0 ? contents.dataRanges() : clipped(await dataRanges(), part);
         for await (const cut of cutsOf(data, part, pieceLimit)) {
           if (copy.hasFailed) await copy.ended;
+          if (await turn?.isOver()) throw await copy.ended.then(() => new TurnOverError());
           const length = lengthOf(cut.ranges),
             add = (to: OpenPack) => copy.addBeside(to, cut, read(cut));
           if (contents.isSequential) await add(await packs.roomFor(names, length));
@@ -355,6 +365,14 @@ export class Copier implements AsyncDisposable {
       throw e;
     }
     return copy;
+  }
+
+  /** Returns null if the file is copied in one go. Format 1 cannot resume a copy. */
+  async #turnOf(file: SurveyedFile): Promise<Turn | null> {
+    const { clock, home } = this.agent, { isSpaceAwaited } = this.interruptions;
+    const isOnePiece = file.info.size <= this.packs.pieceLimit(file.rule!.copies);
+    if (isSpaceAwaited === undefined || isOnePiece || freedByRelease(file) > 0) return null;
+    return await home.format() >= 2 ? new Turn(clock, isSpaceAwaited) : null;
   }
 
   /**
@@ -449,7 +467,8 @@ export class Copier implements AsyncDisposable {
 
   #postpone(file: SurveyedFile, reason: string): void {
     const { ino, xattrs } = file.info, entry = TO_COPY.entry(0);
-    if (!xattrs.has(entry[0])) this.#changes.push({ ino, set: [entry] });
+    const isQueued = xattrs.has(entry[0]) || awaitsItsImport(file.info) && IMPORTED.has(file.info);
+    if (!isQueued) this.#changes.push({ ino, set: [entry] });
     this.tell(outcome(file, "later", reason));
   }
 
@@ -470,6 +489,7 @@ export class Copier implements AsyncDisposable {
 
   #failed(file: SurveyedFile, e: FsError): void {
     if (e instanceof Blocked) return this.tell(outcome(file, "later", e.message));
+    if (e instanceof TurnOverError) return this.#postpone(file, e.message);
     if (e instanceof SourceAwayError) return this.#awaitSource(file, e);
     if (e.errno === ESTALE || e.errno === ENOENT) return this.#changed(file);
     // Another agent may have copied and released the file since the survey.

@@ -20,7 +20,7 @@ import { awaitsItsImport } from "../../stored/state/origin.ts";
 import { FOREVER, isBefore, TO_COPY } from "../../stored/state/queues.ts";
 import { lastLook, noteChanges, oldestNote } from "./ages.ts";
 import { copyChanging } from "./changing.ts";
-import { Copier } from "./copier.ts";
+import { Copier, type Interruptions } from "./copier.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { CopyCursor, copyCursor, rulesAppliedUpTo } from "../../stored/state/copy_cursor.ts";
 import { copyImported } from "./imported.ts";
@@ -65,20 +65,25 @@ export interface PassResult extends JobResult {
   readonly hasUnsettled: boolean;
 }
 
+const isSpaceAwaited = ({ pressure }: PassOptions): boolean =>
+  pressure !== undefined && (pressure.hasWriters || pressure.lacksStagingRoom);
+
+const interruptionsOf = (options: PassOptions, team?: CopyTeam): Interruptions => (
+  { isCalledOff: team?.isCalledOff, isSpaceAwaited: () => isSpaceAwaited(options) }
+);
+
 export async function copyPass(agent: Agent, options: PassOptions): Promise<PassResult> {
   using _lock = await agent.spool.lock(`copy-${agent.id}`);
   const stamped = agent.progress.stampedFiles;
   for (;;) {
     const team = options.member && new CopyTeam(agent, options.member);
-    await copyPassed(agent, options.retriesAll ? FOREVER : agent.clock.now(), team);
+    await copyPassed(agent, options, team);
     const { oldest, ...changed } = await copyChanged(agent, options, team);
     if (isOutdated(agent)) return { ...changed, progress: "more" };
     if (team?.isCalledOff()) continue;
-    const { pressure } = options;
     const imported = await copyImported(agent, logFailure(agent), {
       yieldsWhenFull: team !== undefined,
-      isSpaceAwaited: () =>
-        pressure !== undefined && (pressure.hasWriters || pressure.lacksStagingRoom),
+      isSpaceAwaited: () => isSpaceAwaited(options),
     });
     const hasCopied = agent.progress.stampedFiles > stamped;
     return {
@@ -164,12 +169,13 @@ export const copyQueued = (agent: Agent, until: number): Promise<void> =>
  * Copies the queued files that have a stamp, have failed before, or that the copy passes have
  * already reached. Other queued files are left to `copyChanged`, which waits for them to settle.
  */
-async function copyPassed(agent: Agent, until: number, team?: CopyTeam): Promise<void> {
+async function copyPassed(agent: Agent, options: PassOptions, team?: CopyTeam): Promise<void> {
+  const until = options.retriesAll ? FOREVER : agent.clock.now();
   const appliedUpTo = await rulesAppliedUpTo(agent);
   const isDue = ({ info, stamp }: SurveyedFile) =>
     stamp !== null || failureOf(info) !== null ||
     isBefore({ seq: info.dataSeq, ino: info.ino }, appliedUpTo);
-  await copyFromQueue(agent, until, isDue, team);
+  await copyFromQueue(agent, until, isDue, team, interruptionsOf(options, team));
 }
 
 async function copyFromQueue(
@@ -177,6 +183,7 @@ async function copyFromQueue(
   until: number,
   isDue: (file: SurveyedFile) => boolean,
   team?: CopyTeam,
+  interruptions?: Interruptions,
 ) {
   await requeueMoved(agent);
   const failed = new Set<number>(), log = logFailure(agent);
@@ -185,7 +192,7 @@ async function copyFromQueue(
     // time, so this walk would reach it a second time.
     if (outcome.reason !== null && until === FOREVER) failed.add(outcome.ino);
     log(outcome);
-  }, team?.isCalledOff);
+  }, interruptions);
   const walk = until === 0 || until === FOREVER
     ? TO_COPY.walk(agent.volume, until)
     : TO_COPY.due(agent.volume, until, MAX_PAUSE_MS);
@@ -252,7 +259,7 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: CopyTeam) 
   await using copier = new Copier(agent, (outcome) => {
     if (outcome.result === "later") taken.delete(outcome.ino);
     log(outcome);
-  }, team?.isCalledOff);
+  }, interruptionsOf(options, team));
   const { packs } = copier, noted = await oldestNote(agent);
   if (team !== undefined) packs.deviceBytes = (await volume.dataSpace()).total;
   packs.isBesideLooks = team === undefined;

@@ -12,10 +12,9 @@ import { awaitsItsImport } from "../../stored/state/origin.ts";
 import { FOREVER, IMPORTED } from "../../stored/state/queues.ts";
 import { isOutdated } from "../../base/env.ts";
 import { Copier } from "./copier.ts";
+import { SHORT_TURN_MS } from "./turn.ts";
 
 const LEAST_TURN_MS = 60_000;
-/** A turn lasts this long if programs wait for space, so that the import does not stand still. */
-const SHORT_TURN_MS = 10_000;
 const ALERT = "sources of imports";
 
 /** Returns the lowest import number, from `seq` on, that has files waiting for a copy. */
@@ -40,7 +39,7 @@ export async function copyImported(
     Math.abs(clock.now() - began) >= (isSpaceAwaited() ? SHORT_TURN_MS : turnMs) ||
     isOutdated(agent);
   let isFull = false, away: string | null = null;
-  await using copier = new Copier(agent, tell, isOver);
+  await using copier = new Copier(agent, tell, { isCalledOff: isOver, isSpaceAwaited });
   const mustEnd = () => isOver() || isFull || copier.packs.areAllBlocked;
   for (; nr !== null && !mustEnd(); nr = await nextImport(volume, nr + 1)) {
     for await (const entries of IMPORTED.walk(volume, nr, { seq: nr, ino: 0 })) {

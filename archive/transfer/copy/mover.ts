@@ -6,7 +6,7 @@
  * at.
  */
 
-import { readSpaceState } from "../../stored/state/space.ts";
+import { freshReports, readSpaceState } from "../../stored/state/space.ts";
 import type { Agent } from "../../agent.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../../stored/copies/copies.ts";
@@ -50,7 +50,8 @@ export class Mover {
 
   async #workFrom(first: CopyJob): Promise<boolean> {
     const { agent } = this;
-    await using copier = new Copier(agent, logFailure(agent));
+    const isSpaceAwaited = async () => freshReports(agent, await readSpaceState(agent)).length > 0;
+    await using copier = new Copier(agent, logFailure(agent), { isSpaceAwaited });
     const { packs } = copier;
     packs.deviceBytes = (await agent.volume.dataSpace()).total;
     for (let job: CopyJob | null = first; job !== null;) {

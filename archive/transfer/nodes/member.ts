@@ -305,6 +305,8 @@ export class Member implements AsyncDisposable {
       copied: archive.progress.readBytes,
       stepsTowardRoom: archive.progress.stepsTowardRoom,
       workingOn: archive.progress.workingOn,
+      otherSteps: archive.progress.otherSteps,
+      lastPassAt: archive.progress.lastPassAt,
       failing: this.#failing,
       storing: archive.progress.storingBytes,
       storesOn: targetsInUse(archive.policy),

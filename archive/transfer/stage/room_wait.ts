@@ -7,12 +7,14 @@
  * - A wait lasts no longer than `write_wait` after its own last progress.
  * - Progress is the copying of a file that was already complete when the space was first found to
  *   be coming. There are only so many of those files, so other writers cannot prolong the wait.
+ *   The files that the agents copy before those files count too (space/copy_order.ts).
  */
 
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Agent } from "../../agent.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { readRoster } from "../../stored/state/roster.ts";
+import { CopyOrder } from "../space/copy_order.ts";
 import { type FindUnqueued, recountFor, type StagingNeed } from "../space/outlook.ts";
 import { freePreallocatedBytes } from "../space/preallocation.ts";
 import { type Prospect, Stall } from "../space/prospect.ts";
@@ -28,6 +30,7 @@ export class RoomWait {
   /** When `isInVain` should be asked again at the latest. */
   dueAt = Infinity;
   readonly #stall = new Stall();
+  readonly #order = new CopyOrder();
   /** The files up to this data_seq suffice to end the wait. Null until that is so. */
   #seq: number | null = null;
   /** Each agent's `stepsTowardRoom` at the last look, by the agent's id. */
@@ -83,15 +86,20 @@ export class RoomWait {
     return CONFIRM_MS - Math.abs(now - this.#hopeless.since);
   }
 
-  /** Whether some agent has advanced since the last look in copying a file that the wait needs. */
+  /**
+   * Whether some agent has advanced since the last look in copying a file that the wait needs, or
+   * a file that comes before those.
+   */
   async #isCopying(agent: Agent): Promise<boolean> {
     const seq = this.#seq ??= await agent.volume.committedSeq(), before = this.#steps;
     // Add this process's own counters, since a lone agent does not keep its roster entry current.
-    const agents = [...await readRoster(agent), ["", agent.progress] as const];
+    const roster = await readRoster(agent), agents = [...roster, ["", agent.progress] as const];
     this.#steps = new Map(agents.map(([id, { stepsTowardRoom = 0 }]) => [id, stepsTowardRoom]));
     // An older agent does not say which file it is copying, so all its steps count.
-    return agents.some(([id, { stepsTowardRoom = 0, workingOn }]) =>
+    const hasOwn = agents.some(([id, { stepsTowardRoom = 0, workingOn }]) =>
       stepsTowardRoom > (before.get(id) ?? Infinity) && (workingOn?.dataSeq ?? 0) <= seq
     );
+    if (hasOwn) this.#order.restart();
+    return this.#order.isAdvancing(agent, roster) || hasOwn;
   }
 }

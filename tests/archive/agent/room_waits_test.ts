@@ -311,3 +311,12 @@ Deno.test("without a keeper, a command does not wait for the room of uncopied fi
     assert.match(await rig.stage({}, [table.ino]), /^table later: it needs/);
   });
 });
+
+appendTest("an append waits behind older files that free nothing", async ({ rig, append }) => {
+  for (let nr = 0; nr < 20; nr++) rig.file(`kept/${nr}`, FILE);
+  rig.file("later", HALF / 2);
+  const { errno, ms } = await append(10 * WAIT_MS);
+  assert.deepEqual([errno, ms > 2 * WAIT_MS], [0, true]);
+}, {
+  policy: { copyRate: RATE / 8, rules: [rule("kept/", ["a"], false), rule("", ["a"])] },
+});

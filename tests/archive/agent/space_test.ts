@@ -496,3 +496,43 @@ crowdTest("the copies of an open database do not prolong write_wait", {
   await crowd.until(() => errno === ENOSPC, 50_000);
   assert.ok(crowd.monitor.done.copied.files > 2, "the database was not copied meanwhile");
 });
+
+const KEPT_FIRST = {
+  rules: [rule("kept/", ["a"], false), rule("", ["a"])],
+  writeWaitMs: 4000,
+  copyRate: RATE / 8,
+  chunkBytes: FILE,
+  packBytes: FILE,
+};
+
+crowdTest("a large file that frees nothing takes turns with a writer's files", KEPT_FIRST, async (
+  crowd,
+  rig,
+) => {
+  const giant = rig.file("kept/giant", 0.75 * DEVICE);
+  const isCopied = () => currentStamp(rig.disk.get(giant.ino)) !== null;
+  await crowd.until(() => crowd.monitor.done.copied.bytes > 0, 700_000);
+  await crowd.pour(undefined, DEVICE / 4).done;
+  assert.ok(
+    crowd.monitor.done.released.files > 0 && !isCopied(),
+    "the writer waited for all of it",
+  );
+  const poured = crowd.pour();
+  await crowd.until(isCopied, 900_000);
+  assert.ok(crowd.monitor.done.copied.bytes <= DEVICE + poured.bytes + FILE, "it was begun anew");
+  rig.set({ rules: [rule("", ["a"])] });
+  crowd.isOver = true;
+  await poured.done;
+  await rig.release({ wait: true }, [giant.ino]);
+  rig.disk.capacity *= 4;
+  assert.equal(await rig.stage({}, [giant.ino]), "kept/giant done");
+  giant.reads();
+});
+
+crowdTest("a writer waits behind many files that free nothing", KEPT_FIRST, async (crowd, rig) => {
+  for (let nr = 0; nr < 0.75 * DEVICE / FILE; nr++) rig.file(`kept/${nr}`, FILE);
+  await crowd.until(() => crowd.monitor.done.copied.bytes > 0, 700_000);
+  const poured = crowd.pour(undefined, DEVICE / 4);
+  await poured.done;
+  assert.ok(poured.longestMs > 4 * KEPT_FIRST.writeWaitMs, "the writer did not have to wait");
+});

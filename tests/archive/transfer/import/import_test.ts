@@ -109,6 +109,26 @@ Deno.test("an import's turn ends early when a program waits for space", async ()
   assert.ok(originsOn(rig).length > 0 && originsOn(rig).length < 12);
 });
 
+Deno.test("so does the copy of one large imported file, which the next pass resumes", async () => {
+  using rig = await ImportRig.begin(["a"], { packBytes: 128 << 10 });
+  rig.sh("mkdir src; head -c 2000000 /dev/urandom >src/giant");
+  await rig.import();
+  const pressure = { isHigh: true, isUrgent: true, hasWriters: true, lacksStagingRoom: false };
+  rig.step = (what) => void (rig.now += /store packs/.test(what) ? 4_000 : 0);
+  const agent = agentOf(await rig.archive()), giant = rig.known("giant");
+  let passes = 0;
+  for (; originsOn(rig).length > 0; passes++) {
+    assert.ok(passes < 16, "a pass stores no piece");
+    const { problems } = await copyPass(agent, { settleMs: 0, retriesAll: false, pressure });
+    assert.deepEqual(problems, []);
+  }
+  assert.ok(passes > 2);
+  assert.equal(agent.monitor.done.copied.bytes, giant.data.length);
+  rig.sh("rm src/giant");
+  await rig.stage();
+  assert.deepEqual(rig.disk.read(giant.ino), giant.data);
+});
+
 Deno.test("--delete removes nothing if the source has been emptied", async () => {
   using rig = await imported();
   const before = originsOn(rig);
