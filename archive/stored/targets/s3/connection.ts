@@ -27,7 +27,7 @@ import { adviceFor, clockText, type Verb } from "./advice.ts";
 import { originOfKeys } from "./credentials.ts";
 import { KeyCache } from "./key_cache.ts";
 import { PartBuffers } from "./part_buffers.ts";
-import { PROBE_BYTES, probeUpload } from "./upload_probe.ts";
+import { PROBE_BYTES, PROBE_KEY, probeUpload } from "./upload_probe.ts";
 import { UploadWindow } from "./upload_window.ts";
 import { proxyVariableFor } from "./proxy.ts";
 import { GATEWAY_STATUSES, Transport, type WaitOptions } from "./transport.ts";
@@ -227,7 +227,8 @@ export class S3Connection implements Disposable {
       deadlineMs: retryLimits.deadlineMs,
     });
     this.#uploads = new Liveness({
-      probe: (signal) => this.#probe((s3) => probeUpload(this, s3, signal)),
+      probe: (signal) =>
+        this.#probe((s3) => probeUpload(s3, this.object(PROBE_KEY), settings, signal)),
       isInKernel: false,
       silenceMs: UPLOAD_DEADLINES * retryLimits.deadlineMs,
     });

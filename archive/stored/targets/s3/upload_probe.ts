@@ -9,16 +9,20 @@
 
 import type { S3 } from "@aws-sdk/client-s3";
 import { createHash } from "node:crypto";
-import type { S3Connection } from "./connection.ts";
+import type { S3Settings } from "../../../base/policy/schema.ts";
 
 /** An upload of this size needs several full packets, even with jumbo frames. */
 export const PROBE_BYTES = 64 << 10;
-const KEY = "packs/probe-upload";
+export const PROBE_KEY = "packs/probe-upload";
 
 /** Rejects with the SDK's error if a request fails. */
-export async function probeUpload(connection: S3Connection, s3: S3, abortSignal: AbortSignal) {
-  const { encryption: ServerSideEncryption, kms_key: SSEKMSKeyId } = connection.settings;
-  const object = connection.object(KEY), Body = new Uint8Array(PROBE_BYTES);
+export async function probeUpload(
+  s3: S3,
+  object: { Bucket: string; Key: string },
+  { encryption: ServerSideEncryption, kms_key: SSEKMSKeyId }: S3Settings,
+  abortSignal: AbortSignal,
+) {
+  const Body = new Uint8Array(PROBE_BYTES);
   const { UploadId } = await s3
     .createMultipartUpload({ ...object, ServerSideEncryption, SSEKMSKeyId }, { abortSignal });
   // AWS requires Content-MD5 in a bucket that locks each new object.
