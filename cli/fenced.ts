@@ -155,8 +155,10 @@ function runsHere(text: string): boolean {
     HostRecords.all(stateDir()).some((r) => r.runningAs(rid) !== null && !r.provablyDead(rid));
 }
 
+let journal: ((line: string) => void) | undefined;
+
 function log(line: string): void {
-  if (logsToJournal()) return daemonLog()(line);
+  if (logsToJournal()) return (journal ??= daemonLog())(line);
   printLine(`[${new Date().toISOString().replace("T", " ").replace("Z", "")}] ${printable(line)}`);
 }
 

@@ -16,7 +16,7 @@ import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/p
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
 import { requestTimeoutWarning } from "../fs/fuse/connection_limits.ts";
-import { logText } from "./daemon/log.ts";
+import { foregroundLog } from "./daemon/log.ts";
 import { toSyslog } from "./daemon/syslog.ts";
 import { noteFailure } from "./mount/failure_note.ts";
 import { MountLog } from "./mount/log.ts";
@@ -25,7 +25,7 @@ import type { MountEvents, MountParams } from "./mount/running.ts";
 import { ForcedUnmount } from "./mount/umount_helper.ts";
 import { exactArguments } from "./terminal/arguments.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
-import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
+import { errnoOfFailure, printError, printLine } from "./terminal/output.ts";
 import { selfArgs } from "../fs/sys/self.ts";
 import { protectFromMemoryPressure } from "./mount/host.ts";
 import { restartWords } from "./mount/restart_note.ts";
@@ -69,11 +69,7 @@ export const command: CommandSpec = {
         const params = paramsOf({ dataPath, words: [...words, ...restartWords()] }, mountpoint);
         if (mayBeLeftOut(params)) return;
         if (opts.foreground === true) {
-          await runMount(params, {
-            // A terminal or pipe that is gone must not end a mount.
-            log: (line) => tryPrintError(logText(line)),
-            onReady: () => {},
-          });
+          await runMount(params, { log: foregroundLog(), onReady: () => {} });
           Deno.exit(0);
         }
         if (Deno.env.get(CHILD) === "1") await serveInBackground(params);

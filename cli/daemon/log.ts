@@ -1,8 +1,8 @@
 /** Formats and writes the log lines of long-running commands, such as mounts and the agent. */
 
 import { printable } from "../../format/text.ts";
-import { logsToJournal, priorityOf } from "../terminal/journal.ts";
-import { tryPrintError } from "../terminal/output.ts";
+import { logsToJournal, priorityOf, withPriority } from "../terminal/journal.ts";
+import { LogQueue } from "./log_queue.ts";
 
 /**
  * Escapes control characters, and indents continuation lines, so that they cannot be mistaken for
@@ -15,8 +15,12 @@ export const timed = (line: string): string => `${new Date().toISOString()} ${lo
 /** Returns a function that logs to standard error, with a journal priority or a timestamp. */
 export function daemonLog(): (line: string) => void {
   const isJournal = logsToJournal();
-  return (line) => {
+  return new LogQueue((line) => {
     const text = printable(line);
-    tryPrintError(isJournal ? `<${priorityOf(line)}>${text}` : timed(text));
-  };
+    return isJournal ? `<${priorityOf(line)}>${text}` : timed(text);
+  }).add;
 }
+
+/** Returns the log of a mount in the foreground, whose lines have no timestamp. */
+export const foregroundLog = (): (line: string) => void =>
+  new LogQueue((line) => withPriority(logText(line))).add;
