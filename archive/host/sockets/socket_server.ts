@@ -11,7 +11,7 @@
 
 import { createServer, type Socket } from "node:net";
 import { basename, dirname } from "node:path";
-import { rmSync } from "node:fs";
+import { existsSync, rmSync } from "node:fs";
 import { EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { isExiting } from "../../../fs/sys/exiting.ts";
@@ -62,19 +62,26 @@ export class SocketServer implements AsyncDisposable {
   readonly #server = createServer((socket) => this.#accept(socket));
   readonly #calls = new Map<Socket, Promise<void>>();
   readonly #slots = new KeyedSlots<number>(READ_PER_USER);
-  readonly #timer = setInterval(() => this.#listen().catch(this.#warn), RETRY_MS);
+  readonly #timer: ReturnType<typeof setInterval>;
   #isEnded = false;
   /** Resolves when the first attempt to listen has succeeded or failed. */
   readonly opened: Promise<void>;
 
-  constructor(private readonly names: SocketNames, private readonly services: Services) {
+  constructor(
+    private readonly names: SocketNames,
+    private readonly services: Services,
+    retryMs = RETRY_MS,
+  ) {
+    this.#timer = setInterval(() => this.#listen().catch(this.#warn), retryMs);
     this.#server.on("error", this.#warn);
     this.opened = this.#listen().catch(this.#warn);
   }
 
   async #listen(): Promise<void> {
-    if (this.#server.listening) return;
     const { requests: path, questions: link } = this.names;
+    // Listen again if somebody has removed the socket, as a cleaner of the runtime directory may.
+    if (this.#server.listening && !existsSync(path)) this.#server.close();
+    if (this.#server.listening) return;
     if (await isServed(path) || this.#isEnded || this.#server.listening) return;
     Deno.mkdirSync(dirname(path), { recursive: true });
     Deno.chmodSync(dirname(path), 0o755);

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { existsSync } from "node:fs";
 import { createServer } from "node:net";
 import { answersTo, connection } from "../../../archive/host/sockets/socket_client.ts";
 import { type Answerer, SocketServer } from "../../../archive/host/sockets/socket_server.ts";
@@ -48,6 +49,19 @@ Deno.test("both names take both kinds of call, and a hundred long calls all wait
     assert.equal(most, 32);
   }
   assert.deepEqual([...Deno.readDirSync(at.dir)], []);
+});
+
+Deno.test("the socket comes back after its directory was removed", async () => {
+  using at = place();
+  const answer: Answerer = (caller) => caller.send({ ok: 1 });
+  const services = { questions: answer, requests: answer, warn: assert.ifError };
+  await using server = new SocketServer(at.names, services, 50);
+  await server.opened;
+  for (const _ of [1, 2]) {
+    Deno.removeSync(at.dir, { recursive: true });
+    await until(() => existsSync(at.names.questions), "the socket");
+    assert.deepEqual(await firstAnswer(at.names.questions, { kind: "" }), { ok: 1 });
+  }
 });
 
 Deno.test("a call is repeated if an agent without a queue turns it away", async () => {
