@@ -32,7 +32,7 @@ export function verdictJob(
     }
     const isDue = isWanted() &&
       (isKeeper() || (await runningAgents(agent)).every(({ role }) => role !== "keeper"));
-    const status = isDue ? await archiveStatus(agent, host) : null;
+    const status = isDue ? await archiveStatus(agent, host, { withImports: false }) : null;
     agent.monitor.verifyRoundMs = status?.verifyRound.ms ?? null;
     tell(status && verdictOf(status));
     return NOTHING_DONE;

@@ -233,7 +233,7 @@ export type EntryKind = "directory" | "single" | "linked";
 
 /**
  * The things that an import may leave unchecked even if it reports no problem. These values are
- * stored in the volume.
+ * stored in the volume, except `most_packs`, which `status` adds.
  */
 export type NotChecked =
   | "excluded"
@@ -245,7 +245,8 @@ export type NotChecked =
   | "overwritten"
   | "replaced"
   | "pipe"
-  | "older_version";
+  | "older_version"
+  | "most_packs";
 
 /** Facts about tar and zip files that are known only after all their entries were listed. */
 export interface ListingSummary {

@@ -81,6 +81,7 @@ const NOT_CHECKED: Record<NotChecked, string> = {
   bag: "the manifests of a bag",
   pipe: "earlier streams, and what the maker of this one left out",
   older_version: "the number of files, which an older version did not count",
+  most_packs: "whether the targets still have each pack: `scoutfs archive verify` checks that",
 };
 
 function needText({ proof, neededFor, uncopied, withoutRule, problems }: ImportStatus): string {

@@ -34,6 +34,7 @@ import { lastRehearsals, type RehearsalStatus } from "../../stored/state/rehears
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { doubtAboutPoints } from "../../stored/points/restorable.ts";
+import { checkPresence } from "../../stored/copies/presence.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { changedSince, lastLook } from "../../transfer/copy/ages.ts";
 import { copyCursor } from "../../stored/state/copy_cursor.ts";
@@ -186,12 +187,18 @@ export async function uncopied(
 
 /**
  * Collects the status of the whole archive. `host` is this host's name, which distinguishes this
- * host's agent from the agents of other nodes.
+ * host's agent from the agents of other nodes. Without `withImports`, the status lists no import,
+ * which saves the requests that prove that a source can go.
  */
-export async function archiveStatus(archive: Archive, host?: string): Promise<ArchiveStatus> {
+export async function archiveStatus(
+  archive: Archive,
+  host?: string,
+  { withImports = true } = {},
+): Promise<ArchiveStatus> {
   const unreadable = new Set<number>();
   const volume = notingUnreadable(archive.volume, unreadable);
-  return { ...await readStatus({ ...archive, volume }, host), unreadableInodes: unreadable.size };
+  const status = await readStatus({ ...archive, volume }, host, withImports);
+  return { ...status, unreadableInodes: unreadable.size };
 }
 
 /**
@@ -216,12 +223,13 @@ function notingUnreadable(volume: Volume, unreadable: Set<number>): Volume {
 
 async function readStatus(
   archive: Archive,
-  host?: string,
+  host: string | undefined,
+  withImports: boolean,
 ): Promise<Omit<ArchiveStatus, "unreadableInodes">> {
   const { volume, policy } = archive;
   await volume.sync();
-  const imports = await importEvidence(archive);
-  const targets = await Promise.all(
+  const imports = withImports ? await importEvidence(archive) : [];
+  const targets: ArchiveStatus["targets"] = await Promise.all(
     archive.targets.entries().map(async ([name, target]) => {
       if (target instanceof ElsewhereTarget) return { name, problem: null, host: target.host };
       const state = await requireOwnedByListing(archive, target)
@@ -253,7 +261,17 @@ async function readStatus(
   const traits = hasAllCopies ? await targetTraits(archive, imports) : null;
   // The volume's note of its newest point is no proof that the targets still have that point.
   const hasPoints = imports.length > 0 && hasAllCopies && await doubtAboutPoints(archive) === null;
-  const safety = { hasAllCopies, hasLostPack, newestPoint: hasPoints ? newestPoint : null };
+  const safety = {
+    hasAllCopies,
+    hasLostPack,
+    newestPoint: hasPoints ? newestPoint : null,
+    targets: traits,
+  };
+  // Nor are the volume's records of packs. Listing the targets is costly, so it comes last.
+  const mayGo = importStatuses(imports, safety).some(({ proof }) => proof !== null);
+  const mostPacks = Math.max(0, ...packs.media.map((medium) => medium.packs));
+  const presence = mayGo ? await checkPresence(archive, mostPacks) : null;
+  for (const target of targets) target.problem ??= presence?.problems.get(target.name) ?? null;
   const [areIgnored, unserved] = await Promise.all([
     areWaitersIgnored(archive, host),
     unservedHosts(archive),
@@ -288,7 +306,11 @@ async function readStatus(
     rules,
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
-    imports: importStatuses(imports, { ...safety, targets: traits }),
+    imports: importStatuses(imports, {
+      ...safety,
+      hasAllCopies: hasAllCopies && !presence?.problems.size,
+      isSample: presence?.isSample,
+    }),
     ...packs,
   };
 }

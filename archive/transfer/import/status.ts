@@ -62,6 +62,8 @@ export interface ArchiveSafety {
    * may have been in that pack.
    */
   readonly hasLostPack: boolean;
+  /** True if the targets were asked for only a sample of their packs (copies/presence.ts). */
+  readonly isSample?: boolean | undefined;
   readonly newestPoint: number | null;
   /** Null if the targets could not be asked. */
   readonly targets: readonly TargetTraits[] | null;
@@ -173,7 +175,8 @@ export class SourceCanGo {
     if (safety.hasLostPack && made < (account.stored ?? 0)) return "removed";
     if (overwritten !== 0 && overwritten !== account.overwritten) return "overwritten";
     if (withoutRule > 0) return "no_rule";
-    return new SourceCanGo(checked, account.notChecked);
+    const sampled: NotChecked[] = safety.isSample ? ["most_packs"] : [];
+    return new SourceCanGo(checked, [...account.notChecked, ...sampled]);
   }
 }
 

@@ -403,6 +403,20 @@ allClear<Case>("the source can go", test, {
     },
   },
   host: {
+    async "a target has deleted its older packs"(rig) {
+      rig.set({ packBytes: 4096 });
+      rig.sh("for f in a b c; do head -c 4000 /dev/urandom >src/$f; done");
+      for (const _ of [1, 2]) await rig.import("src");
+      await endsWith(rig, "can go");
+      const { objects } = rig.places.b;
+      const [oldest, ...others] = objects.keys().filter((key) => key.startsWith("packs/"));
+      assert.ok(others.length > 0 && objects.delete(oldest));
+      const { needs, targets, reasons } = await rig.status();
+      assert.deepEqual([needs, reasons.includes("target_failing")], ["too_few_copies", true]);
+      assert.match(`${targets[1].problem}`, /is missing: run `scoutfs archive verify`/);
+      await rig.verify();
+      await endsWith(rig, "can go");
+    },
     async "a repeat is killed"(rig) {
       await rig.import("x.tgz");
       await endsWith(rig, "can go");
