@@ -22,7 +22,10 @@ interface Reach {
   readonly target: string | null;
   /** The meta_seq up to which that target has the volume's changes. */
   readonly seq: number;
-  /** When the newest restore point was begun. */
+  /**
+   * When the catalog was last known to be current on some target (`catalog.time`). A file created
+   * later is in no restore point.
+   */
   readonly time: number;
   /** The inodes that the restore points lack although they have not changed. */
   readonly failed: readonly number[];

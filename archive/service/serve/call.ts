@@ -51,7 +51,10 @@ const tooMany = (): FsError => new FsError(E2BIG, `a call can have at most ${MOS
  * a body of `{},{},…` needs forty times its size in memory.
  */
 class ValueCount {
-  /** The offset of the last comma in a list or object directly within the outermost value. */
+  /**
+   * The offset of the last comma at nesting depth 2, such as between two paths in `{"paths":
+   * [...]}`. An oversized body can be cut there.
+   */
   lastListComma: number | null = null;
   #chars = 0;
   #depth = 0;

@@ -102,9 +102,10 @@ export async function restamp(
 }
 
 /**
- * Restores the packs' tags that are missing from the files' newest stamps. If a process stalls
- * between setting a tag and setting its piece, another process can remove the tag. Without the tag,
- * no search would find the file when its pack is repacked.
+ * Restores missing pack tags: the attributes by which a search finds the files whose newest stamps
+ * name a pack. A process sets the tag first, and then the stamp's attribute for the piece. If it
+ * stalls in between, another process can remove the tag as unused. Repacking would then not find
+ * the file.
  */
 export async function retag(volume: Volume, inos: Iterable<number>): Promise<void> {
   for (const batch of batchesOf(inos, BATCH)) {

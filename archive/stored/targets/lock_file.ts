@@ -63,7 +63,8 @@ export function removeIfAbandoned(path: string): void {
 export function holdersOf(path: string): number[] {
   const ino = statSync(path, { bigint: true, throwIfNoEntry: false })?.ino;
   if (!ino) return [];
-  // Ignore the device, for which Btrfs and overlayfs give other numbers here than in `stat`.
+  // Match only the inode number. On Btrfs and overlayfs, /proc/locks and `stat` report different
+  // device numbers.
   const line = new RegExp(`^\\d+: FLOCK +\\w+ +WRITE +(\\d+) \\w+:\\w+:${ino} `, "gm");
   return [...Deno.readTextFileSync("/proc/locks").matchAll(line)].map(([, pid]) => +pid);
 }

@@ -36,8 +36,9 @@ export interface FailureClassifier {
  */
 export interface Unscoped extends FailureClassifier {
   /**
-   * Whether this host can answer a read from a cache. If not, the test reads of other objects omit
-   * `uncached`, which would only make them wait longer for a throttling server.
+   * Whether reads on this host can be served from a cache. If so, `ScopedReader` passes `uncached`
+   * when it probes other objects. Otherwise that option is useless, and would only make the probes
+   * wait longer for a throttling server.
    */
   readonly hasCache: boolean;
   read(key: string, options: ReadOptions): AsyncIterable<Uint8Array>;

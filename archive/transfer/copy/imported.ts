@@ -22,9 +22,10 @@ const nextImport = async (volume: Volume, seq: number): Promise<number | null> =
   (await IMPORTED.head(volume, FOREVER, { seq, ino: 0 })).at(0)?.seq ?? null;
 
 /**
- * Copies imported files for a limited time. With `yieldsWhenFull`, it stops early if the data
- * device is above its upper watermark, since only copying other files can free space. It also
- * does so, even within a batch, while `isSpaceAwaited` is true.
+ * Copies imported files for a limited time. With `yieldsWhenFull`, the copying stops early if the
+ * data device is above its upper watermark, since only copying other files can free space. While
+ * `isSpaceAwaited` returns true, the time limit shrinks to `SHORT_TURN_MS`, which can end the
+ * copying within a batch.
  */
 export async function copyImported(
   agent: Agent,

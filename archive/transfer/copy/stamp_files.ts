@@ -36,8 +36,8 @@ export interface FileToStamp {
   readonly outcome: Outcome;
   readonly stamp: Stamp;
   /**
-   * True if the file had no trusted stamp, so that its data might not have been compared with any
-   * checksum. False for a copy of a changing file.
+   * True if the file had no trusted stamp when it was copied. In that case there may have been no
+   * checksum to verify its data against. Always false for a copy of a changing file.
    */
   readonly isFirst: boolean;
   /**

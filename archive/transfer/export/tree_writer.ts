@@ -156,8 +156,8 @@ export class TreeWriter {
   }
 
   /**
-   * Records an existing directory in the plan. Its fields will be set only if it seems to come from
-   * an export.
+   * Records an existing directory in the plan. The export later sets the directory's metadata, such
+   * as its mode and times, only if an earlier export seems to have created the directory.
    */
   #useExisting(dir: PlannedDirectory, stat: Stat, inode: Inode): void {
     // A matching mtime shows that an earlier export finished the directory, perhaps with files

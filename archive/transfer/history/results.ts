@@ -8,8 +8,8 @@ export interface RestoreRequest {
   readonly spellings?: ReadonlyMap<string, readonly string[]> | undefined;
   readonly all?: boolean | undefined;
   /**
-   * Maps some of `paths` to the inode to restore there. The inode may have had another path at the
-   * restore point that is given with it.
+   * For some of `paths`, the inode to restore at that path and the restore point to take it from.
+   * At that point, the inode may have had a different path.
    */
   readonly lastStates?: ReadonlyMap<string, LastState> | undefined;
   /**

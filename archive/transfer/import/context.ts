@@ -115,7 +115,10 @@ export class ImportContext {
    * the count in `Imports.made`, minus the number that it has removed.
    */
   readonly account = { uncompared: 0, made: 0, notChecked: new Set<NotChecked>() };
-  /** True if this run has replaced a file before it had matched its listed checksum. */
+  /**
+   * True if this run has replaced a file whose data had not yet been verified against its listed
+   * checksum.
+   */
   hasReplacedUnconfirmed = false;
   readonly counts: ImportCounts = {
     imported: 0,

@@ -49,8 +49,9 @@ export class SourceLabels {
   }
 
   /**
-   * Notes a path that the listing has reached. A directory tree is not listed below an excluded
-   * path, so the label is then sought directly below that path.
+   * Records `path` if it is a target's label. A directory source does not list the contents of an
+   * excluded path, so for such a path this records where a label would be if the path were a
+   * target's root.
    */
   notice(path: string, isExcluded: boolean): void {
     const isLabel = `/${path}`.endsWith(`/${FIRST_LABEL}`);

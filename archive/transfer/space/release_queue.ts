@@ -94,8 +94,9 @@ async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
     const file = surveyed.get(ino);
     if (file === undefined) continue;
     const readAt = millisecondsOf(file.info.atime), remove = [RELEASABLE.entry(seq)[0]];
-    // Keep the entry of an imported file that has no copy yet. The file may have been read for its
-    // copy before it was staged, and then its stamping does not queue it.
+    // Keep the entry of an imported file that has no copy yet. The copier may have surveyed the
+    // file while it was still offline. In that case the copier does not queue the file when it
+    // stamps it, so this entry is the only one.
     if (originNames([...file.info.xattrs.keys()]).length > 0) continue;
     const obstacle = await check.obstacleTo(file, "inode");
     if (obstacle?.kind === "pins unreadable") continue;

@@ -35,7 +35,8 @@ const FRESH_MS = 1000;
 export class NoRoomError extends FsError {
   override readonly name = "NoRoomError";
   /**
-   * Only `most` of its `bytes` would fit. `need` also includes the room that staging must leave.
+   * `bytes` is the space that the file or part needs, and `most` is the space that is available.
+   * `need` is `bytes` plus the space that staging must leave free.
    */
   constructor(
     readonly bytes: number,

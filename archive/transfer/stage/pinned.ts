@@ -92,7 +92,8 @@ async function walk(archive: Archive, roots: ReadonlySet<number>): Promise<void>
 async function look(archive: Archive, infos: readonly InodeInfo[]): Promise<void> {
   const { volume } = archive, coverage = await Coverage.of(archive, infos);
   await changeAll(volume, changesOf(archive, coverage, infos.filter(isFile)));
-  // Include the ancestors, since a walk of an index may never list a directory that keeps changing.
+  // Include the ancestors. A directory that keeps changing keeps moving to the end of the meta_seq
+  // index, so the scan of that index may never reach it.
   const dirs = new Map(
     [...infos.filter(isDirectory), ...coverage.directories].map((d) => [d.ino, d]),
   );

@@ -53,8 +53,9 @@ const MOST_ATTENTIONS = 10;
 const BECOMING_READY = [0x0400, 0x0401, 0x0404, 0x0407, 0x3e00];
 
 /**
- * The deadline for a call that does not move the tape. The makers allow such commands a minute, and
- * a drive answers them even while it loads or calibrates a cartridge.
+ * The deadline for opening a drive, and for every call after a command that got no answer. The
+ * makers allow a minute for commands that do not move the tape, and a drive answers those even
+ * while it loads or calibrates a cartridge.
  */
 const ANSWER_MS = 180_000;
 
