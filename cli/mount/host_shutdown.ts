@@ -24,7 +24,10 @@ export async function untilHostLetsPause(device: string): Promise<void> {
  */
 export async function writeBack(place: Pick<MountEntry, "target"> | undefined): Promise<void> {
   if (place === undefined) return;
-  await Promise.race([runTool("sync", ["-f", place.target]), pause(WRITE_BACK_MS)]);
+  // Before Linux 6.16, syncfs(2) returns while the pages are still on their way. The mount answers
+  // fdatasync(2) of its root only when they have arrived.
+  const sync = (flag: string) => runTool("sync", [flag, place.target]);
+  await Promise.race([sync("-f").then(() => sync("-d")), pause(WRITE_BACK_MS)]);
 }
 
 async function isShuttingDown(): Promise<boolean> {

@@ -21,9 +21,10 @@ hostsTest("one by one, then a power cut: no loss and no fencing", { count: 3 }, 
   await leader.umount();
   await until(() => leader.logged("leaves the cluster in the background"), "its last commit");
   await last.sh("echo closed > d/file");
-  await last.sh("echo old > d/mapped");
-  const store =
-    "m = mmap.mmap(os.open('d/mapped', os.O_RDWR), 0); m[:3] = b'new'; print(flush=True)";
+  // So many pages take a while to arrive after the kernel has called them written.
+  await last.sh("yes old | head -c 16M > d/mapped");
+  const store = "m = mmap.mmap(os.open('d/mapped', os.O_RDWR), 0); " +
+    "m[:] = b'new\\n' * (len(m) // 4); print(flush=True)";
   const mapper = new Deno.Command("python3", {
     args: ["-c", `import mmap, os, sys; ${store}; sys.stdin.read()`],
     cwd: last.mnt,
@@ -47,7 +48,7 @@ hostsTest("one by one, then a power cut: no loss and no fencing", { count: 3 }, 
   assert.equal(checked.code, 0, checked.out + checked.err);
 
   await mount(first, leader);
-  assert.equal(await first.sh("cat d/mapped"), "new\n");
+  assert.equal(await first.sh("uniq d/mapped"), "new\n");
   assert.equal(await first.sh("cat d/file; echo synced > d/file; sync d/file"), "closed\n");
 
   for (const host of [first, leader]) signal(processOf(host.servers()[0]), "SIGSTOP");
