@@ -63,6 +63,9 @@ export interface ImportRequest {
 }
 
 const MAX_NAMED_XATTRS = 20;
+/** The names that stay when a source is cleared out, such as `.snapshot`, `.DS_Store` and `@eaDir`. */
+const LEFT_BEHIND =
+  /(^|\/)([.@#$~]|lost\+found|System Volume Information|Thumbs\.db|desktop\.ini)/i;
 
 /**
  * Whether the attribute is an NFSv4 ACL, in XDR or as text, with an entry that denies access to a
@@ -101,7 +104,7 @@ class Importer {
    * it.
    */
   #hasGap = false;
-  /** Whether the source has an excluded path, at or below which there may be files. */
+  /** Whether the source has an excluded path, at or below which there may be users' files. */
   #hasExcluded = false;
   readonly #droppedXattrs = new Set<string>();
 
@@ -139,7 +142,7 @@ class Importer {
   readonly #visit: IsExcluded = (path, isDirectory) => {
     const isExcluded = this.#isExcluded(path, isDirectory);
     this.labels.notice(path, isExcluded);
-    this.#hasExcluded ||= isExcluded;
+    this.#hasExcluded ||= isExcluded && !LEFT_BEHIND.test(path);
     return isExcluded;
   };
 
@@ -188,10 +191,13 @@ class Importer {
     if (context.stagingDir !== null) await this.survey.storeFingerprints(this.#listed);
   }
 
-  /** Whether the source had files and now has none, as when it was cleared out after the import. */
+  /**
+   * Whether the source had files and now has none, as when it was cleared out after the import. An
+   * excluded path counts as a file, unless filesystems or desktops leave such a path behind.
+   */
   async #isSourceEmptied(): Promise<boolean> {
-    const { archive, nr } = this.context;
-    return !this.#hasExcluded && this.#counted.listed + this.survey.skippedFiles === 0 &&
+    const { archive, nr } = this.context, { listed, excluded } = this.#counted;
+    return !this.#hasExcluded && listed - excluded + this.survey.skippedFiles === 0 &&
       await new Imports(archive).made(nr) > 0;
   }
 
