@@ -114,7 +114,9 @@ function lazyS3(name: string, settings: S3Settings, env: TargetEnv & S3Env): Rem
       isSilent: () => Boolean(target?.connection.liveness.refusal()),
       probe: () => withLiveness((liveness) => liveness.probe()),
       presumeSilent: () => withLiveness((liveness) => liveness.presumeSilent()),
-      storeRefusal: () => target?.connection.uploadRefusal() ?? null,
+      // A pack that cannot be read back would be stored in vain.
+      storeRefusal: () =>
+        target?.connection.uploads.refusal() ?? target?.connection.downloads.refusal() ?? null,
     },
     isCold: isCold(settings),
     readCost: isCold(settings) ? "thaw" : "request",

@@ -5,14 +5,14 @@ import { setTimeout } from "node:timers/promises";
 import * as v from "valibot";
 import { Monitor } from "../../../archive/base/monitor.ts";
 import { S3 } from "../../../archive/base/policy/schema.ts";
-import { sourceOf } from "../../../archive/base/target.ts";
+import { filledFrom, sourceOf } from "../../../archive/base/target.ts";
 import { placeOf } from "../../../archive/host/places.ts";
 import { BucketReader } from "../../../archive/stored/sources/bucket.ts";
 import { currentStamp } from "../../../archive/stored/state/stamp.ts";
 import { DirectoryTarget } from "../../../archive/stored/targets/directory.ts";
 import { S3Target } from "../../../archive/stored/targets/s3/bucket.ts";
 import { adminTest } from "../../helpers/admin.ts";
-import { FaultyS3 } from "../../helpers/faulty_s3.ts";
+import { FaultyS3, refusal as s3Refusal } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { whyNoMounts } from "../../helpers/volume.ts";
 import { rule } from "../model/site.ts";
@@ -99,7 +99,7 @@ Deno.test("a bucket whose uploads hang gets only probes for them, and is still r
   await using server = new FaultyS3();
   using target = bucketAt(server);
   const back = Promise.withResolvers<Response>(), source = sourceOf(new Uint8Array(9000));
-  const refusal = { kind: "unavailable", message: /answers small requests, but no uploads/ };
+  const refusal = { kind: "unavailable", message: /answers small requests, but uploads hang/ };
   await target.store("a", source);
   const hung: string[] = [];
   server.fault = ({ key, body }) => body.length > 1400 ? (hung.push(key), back.promise) : undefined;
@@ -109,10 +109,48 @@ Deno.test("a bucket whose uploads hang gets only probes for them, and is still r
   assert.deepEqual(hung.filter((key) => key !== "packs/probe-upload"), ["b"]);
   server.fault = () => {};
   back.resolve(new Response());
-  await until(() => !target.connection.uploadRefusal());
+  await until(() => !target.connection.uploads.refusal());
   await target.store("c", source);
   await until(() => server.uploads.size === 0);
   assert.deepEqual([...server.objects.keys()], ["a", "c"]);
+});
+
+Deno.test("uploads also hang if the server reports each body as overdue", async () => {
+  await using server = new FaultyS3();
+  using target = bucketAt(server);
+  server.fault = ({ body }) =>
+    body.length > 1400 ? setTimeout(1000).then(() => s3Refusal(400, "RequestTimeout")) : undefined;
+  await assert.rejects(target.store("b", sourceOf(new Uint8Array(9000))));
+  await until(() => target.connection.uploads.refusal());
+});
+
+Deno.test("a bucket whose downloads hang refuses reads at once, but not for one stuck pack", async () => {
+  await using server = new FaultyS3();
+  using target = bucketAt(server);
+  const back = Promise.withResolvers<Response>(), bytes = new Uint8Array(200_000);
+  const refusal = { kind: "unavailable", message: /answers small requests, but downloads hang/ };
+  const read = (key: string) => filledFrom(target.read(key), new Uint8Array(bytes.length));
+  for (const key of ["packs/a", "packs/b", "packs/c", "label"]) {
+    await target.store(key, sourceOf(bytes));
+  }
+  let stuck = /^packs\/a/, reads = 0;
+  server.fault = ({ op, key, headers }) => {
+    if (op !== "GET" || !stuck.test(key)) return;
+    reads += Number(headers.range !== "bytes=0-65535");
+    return back.promise;
+  };
+  await assert.rejects(read("packs/a"), refusal);
+  assert.equal((await read("packs/b")).length, bytes.length);
+  await until(() => !target.connection.downloads.admit("packs/a"));
+  stuck = /^packs/;
+  await assert.rejects(read("packs/b"), refusal);
+  const before = reads;
+  for (const key of ["packs/a", "packs/c"]) await assert.rejects(read(key), refusal);
+  assert.deepEqual([reads, (await read("label")).length], [before, bytes.length]);
+  stuck = /^$/;
+  back.resolve(new Response());
+  await until(() => !target.connection.downloads.refusal());
+  assert.equal((await read("packs/c")).length, bytes.length);
 });
 
 Deno.test("a slow upload goes on while the bucket takes others", async () => {

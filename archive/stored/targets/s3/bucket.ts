@@ -28,7 +28,8 @@ import { download } from "./download.ts";
 import { PART_BYTES } from "./part_buffers.ts";
 import { Thaws } from "./thaws.ts";
 import { BucketTrial } from "./trial.ts";
-import { PACKS, Upload } from "./upload.ts";
+import { PACKS } from "./transfers.ts";
+import { Upload } from "./upload.ts";
 
 export class S3Target implements RemovableTarget {
   readonly isCold: boolean;

@@ -1,8 +1,8 @@
 /**
  * Wraps the SDK's client for one bucket. Every S3 request passes through this file, which retries
  * it after temporary failures, and turns a final failure into a message with advice. While the
- * server is silent (base/liveness.ts), a request fails at once. While only its uploads hang, a write
- * fails at once.
+ * server is silent (base/liveness.ts), a request fails at once. So does a transfer in a direction
+ * that hangs (transfers.ts).
  *
  * Invariants:
  * - The SDK never contacts a cloud's metadata address, because it is given every setting that it
@@ -27,7 +27,7 @@ import { adviceFor, clockText, type Verb } from "./advice.ts";
 import { originOfKeys } from "./credentials.ts";
 import { KeyCache } from "./key_cache.ts";
 import { PartBuffers } from "./part_buffers.ts";
-import { PROBE_BYTES, PROBE_KEY, probeUpload } from "./upload_probe.ts";
+import { Downloads, Uploads } from "./transfers.ts";
 import { UploadWindow } from "./upload_window.ts";
 import { proxyVariableFor } from "./proxy.ts";
 import { GATEWAY_STATUSES, Transport, type WaitOptions } from "./transport.ts";
@@ -78,11 +78,6 @@ const LONG_WAITS = {
    */
   complete: { deadlines: 30, slowdown: 1, graces: 5, coversBody: true },
 };
-/**
- * Uploads count as hanging after this many deadlines. A part often takes longer than one, and each
- * probe of the uploads is billed.
- */
-const UPLOAD_DEADLINES = 3;
 /** The key that a probe asks for. No such object exists, but any reply will do. */
 const SIGN_OF_LIFE = "probe-alive";
 const PASSING_CODES = /^(RequestTime|OperationAborted)/;
@@ -200,8 +195,8 @@ export class S3Connection implements Disposable {
   readonly buffers = new PartBuffers();
   readonly window = new UploadWindow();
   readonly liveness: Liveness;
-  /** Whether the server takes uploads, which it can fail to do while it answers all else. */
-  readonly #uploads: Liveness;
+  readonly uploads: Uploads;
+  readonly downloads: Downloads;
   #client: S3 | null = null;
   readonly #keys = new KeyCache(this);
   readonly #noted = new Set<string>();
@@ -221,23 +216,22 @@ export class S3Connection implements Disposable {
     this.address = bucketAddress(settings);
     this.liveness = new Liveness({
       probe: (abortSignal) =>
-        this.#probe((s3) => s3.headObject(this.object(SIGN_OF_LIFE), { abortSignal })),
+        this.ask((s3) => s3.headObject(this.object(SIGN_OF_LIFE), { abortSignal })),
       isInKernel: false,
       onLateProbe: env.onLateProbe,
       deadlineMs: retryLimits.deadlineMs,
     });
-    this.#uploads = new Liveness({
-      probe: (signal) =>
-        this.#probe((s3) => probeUpload(s3, this.object(PROBE_KEY), settings, signal)),
-      isInKernel: false,
-      silenceMs: UPLOAD_DEADLINES * retryLimits.deadlineMs,
-    });
+    this.uploads = new Uploads(this, retryLimits.deadlineMs);
+    this.downloads = new Downloads(this, retryLimits.deadlineMs);
   }
 
-  /** Rejects only if the server gives no answer. Each request reports other failures by itself. */
-  async #probe(ask: (s3: S3) => Promise<unknown>): Promise<void> {
+  /**
+   * Runs the requests of a probe. Rejects only if the server gives no answer. Each ordinary request
+   * reports other failures by itself.
+   */
+  async ask(requests: (s3: S3) => Promise<unknown>): Promise<void> {
     try {
-      await ask(this.#client ??= this.#connect());
+      await requests(this.#client ??= this.#connect());
     } catch (e) {
       if (isUnanswered(e as Error)) throw e;
     }
@@ -276,26 +270,6 @@ export class S3Connection implements Disposable {
     return { longWait: { deadlineMs, graceMs: graces * usualMs, coversBody } };
   }
 
-  /** Sends a request that carries `bytes` of an object. It is given up if all uploads hang. */
-  sendBody<T>(bytes: number, send: (options: WaitOptions) => Promise<T>): Promise<T> {
-    const ending = new AbortController();
-    const options = { ...this.longWait("send", bytes), giveUp: ending.signal };
-    return this.#uploads.call(() => send(options), {
-      deadlineMs: Infinity,
-      graceMs: slowestMs(bytes),
-      abort: (reason) => ending.abort(reason),
-      isFromServer: () => bytes >= PROBE_BYTES,
-    });
-  }
-
-  /** Returns the error with which a write would fail at once because uploads hang, or null. */
-  uploadRefusal(): TargetError | null {
-    if (this.#uploads.refusal() === null) return null;
-    const line = `${this.address.url} answers small requests, but no uploads: ` +
-      "check the network's MTU, firewalls and proxies, and the server's disks";
-    return this.failure(line);
-  }
-
   failure(message: string, kind: TargetFailure = "unavailable"): TargetError {
     return new TargetError(this.name, kind, message);
   }
@@ -332,7 +306,7 @@ export class S3Connection implements Disposable {
         const why = `${originOfKeys(this.settings)}: ${silence.message}`;
         throw new TargetError(this.name, "unavailable", why, true);
       }
-      const hanging = verb === "write" ? this.uploadRefusal() : null;
+      const hanging = this.#hangingFor(verb, key);
       if (hanging !== null) throw hanging;
       try {
         if (this.#keys.areLacking) await this.#awaitKeys();
@@ -353,6 +327,11 @@ export class S3Connection implements Disposable {
         await this.clock.sleep(pause);
       }
     }
+  }
+
+  #hangingFor(verb: Verb, key: string): TargetError | null {
+    if (verb === "write") return this.uploads.refusal();
+    return verb === "read" ? this.downloads.admit(key) : null;
   }
 
   /**
@@ -479,7 +458,8 @@ export class S3Connection implements Disposable {
 
   [Symbol.dispose](): void {
     this.liveness[Symbol.dispose]();
-    this.#uploads[Symbol.dispose]();
+    this.uploads[Symbol.dispose]();
+    this.downloads[Symbol.dispose]();
     this.#client?.destroy();
     this.#client = null;
     this.buffers[Symbol.dispose]();

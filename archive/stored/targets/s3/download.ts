@@ -8,7 +8,7 @@ import type { S3 } from "@aws-sdk/client-s3";
 import type { Range } from "../../../../fs/live/volume.ts";
 import { BrokenBodyError, except, type RequestOptions, type S3Connection } from "./connection.ts";
 import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
-import { PACKS } from "./upload.ts";
+import { PACKS } from "./transfers.ts";
 
 const CHUNK = 1 << 20;
 const NOTHING: Uint8Array = new Uint8Array(0);
@@ -96,6 +96,8 @@ class RangeDownload implements Disposable {
   readonly #object: ReturnType<S3Connection["object"]>;
   #reader: ReadableStreamDefaultReader<Uint8Array> | null = null;
   #unused = NOTHING;
+  /** Where the reply that `#reader` reads begins in the object. */
+  #replyAt = 0;
   #isDisposed = false;
 
   constructor(
@@ -137,11 +139,13 @@ class RangeDownload implements Disposable {
   async #open(s3: S3): Promise<ReadableStreamDefaultReader<Uint8Array>> {
     const last = this.end === Infinity ? "" : this.end - 1;
     const Range = this.at === 0 && last === "" ? undefined : `bytes=${this.at}-${last}`;
-    const { Body, ContentLength, ContentRange } = await s3.getObject({
-      ...this.#object,
-      VersionId: this.options.version,
-      Range,
-    });
+    const { Body, ContentLength, ContentRange } = await this.connection.downloads.receive(
+      this.key,
+      0,
+      () => s3.getObject({ ...this.#object, VersionId: this.options.version, Range }),
+      (late) => void late.Body!.transformToWebStream().cancel().catch(() => {}),
+    );
+    this.#replyAt = this.at;
     this.#reader = Body!.transformToWebStream().getReader();
     const [, first, size] = /^bytes (\d+)-\d+\/(\d+)$/.exec(ContentRange ?? "") ?? [];
     if (Range === undefined) this.objectEnd = ContentLength ?? Infinity;
@@ -167,7 +171,7 @@ class RangeDownload implements Disposable {
     for (let room; (room = Math.min(this.bytesLeft, start + buffer.length - this.at)) > 0;) {
       const bytes = this.#unused.length > 0
         ? this.#unused
-        : (await reader.read().catch(brokenBody)).value;
+        : (await this.#next(reader).catch(brokenBody)).value;
       if (bytes === undefined) {
         if (this.#isDisposed) break;
         if (this.bytesLeft !== Infinity) throw new BrokenBodyError("the reply was cut short");
@@ -180,6 +184,14 @@ class RangeDownload implements Disposable {
       this.#unused = bytes.subarray(used.length);
     }
     if (this.bytesLeft === 0) this.#hangUp();
+  }
+
+  #next(reader: ReadableStreamDefaultReader<Uint8Array>) {
+    return this.connection.downloads.receive(
+      this.key,
+      this.at - this.#replyAt,
+      () => reader.read(),
+    );
   }
 
   #hangUp(): void {

@@ -24,7 +24,8 @@ import { NO_OBJECT_LOCK } from "./advice.ts";
 import { S3Target } from "./bucket.ts";
 import { except, isReply } from "./connection.ts";
 import { falseIfKept } from "./trial.ts";
-import { type Lock, PACKS, Upload } from "./upload.ts";
+import { PACKS } from "./transfers.ts";
+import { type Lock, Upload } from "./upload.ts";
 import { type KeyVersion, Versions } from "./versions.ts";
 
 /**

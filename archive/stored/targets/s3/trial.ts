@@ -9,7 +9,8 @@ import { readRange, type RemovableTarget, sourceOf } from "../../../base/target.
 import { probeKey } from "../probe.ts";
 import { except, isReply, type S3Connection } from "./connection.ts";
 import type { Thaws } from "./thaws.ts";
-import { PACKS, Upload } from "./upload.ts";
+import { PACKS } from "./transfers.ts";
+import { Upload } from "./upload.ts";
 
 const PROBE = sourceOf(new Uint8Array(100));
 

@@ -28,8 +28,9 @@ import type { ByteSource } from "../../../base/target.ts";
 import { digestOf } from "../hashing/hashers.ts";
 import { isReply, isUnanswered, type S3Connection } from "./connection.ts";
 import { PART_BYTES } from "./part_buffers.ts";
+import { PACKS } from "./transfers.ts";
+import type { WaitOptions } from "./transport.ts";
 
-export const PACKS = "packs/";
 /** The pause before each restart of an upload after a conflict. */
 const CONFLICT_PAUSES_MS = [200, 1000, 5000];
 const COMPLETION_POLL_MS = 5000;
@@ -120,6 +121,11 @@ export class Upload {
     return this.connection.request("write", this.key, attempt, PATIENT);
   }
 
+  #sendBody<T>({ length }: Uint8Array, send: (options: WaitOptions) => Promise<T>): Promise<T> {
+    const { connection } = this, options = connection.longWait("send", length);
+    return connection.uploads.send(length, (giveUp) => send({ ...options, giveUp }));
+  }
+
   #properties() {
     const { settings } = this.connection;
     return {
@@ -160,7 +166,7 @@ export class Upload {
     await this.#write(async (s3) => {
       const command = new PutObjectCommand({ ...input, ...await this.#condition(s3) });
       command.middlewareStack.add(checksums, { step: "build" });
-      return this.connection.sendBody(Body.length, (options) => s3.send(command, options));
+      return this.#sendBody(Body, (options) => s3.send(command, options));
     });
   }
 
@@ -270,7 +276,7 @@ export class Upload {
     return await this.#write(async (s3) => {
       const command = new UploadPartCommand({ ...upload, PartNumber, Body });
       command.middlewareStack.add(checksums, { step: "build" });
-      return (await this.connection.sendBody(Body.length, (how) => s3.send(command, how))).ETag;
+      return (await this.#sendBody(Body, (options) => s3.send(command, options))).ETag;
     });
   }
 }
