@@ -5,11 +5,11 @@
  *
  * Invariants:
  * - Nothing is written, and no pack is read.
- * - The cost is bounded: of a large archive, only the packs whose ids share a prefix are checked.
- *   Ids are random, so those packs are a fair sample.
+ * - Cost and time are bounded. Of a large archive, only the packs whose ids share a prefix are
+ *   checked. Ids are random, so those packs are a fair sample. If a target lists slowly, it is asked
+ *   for a few packs instead.
  */
 
-import { FsError } from "../../../fs/io/errors.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import type { Target } from "../../base/target.ts";
 import { hasObject } from "../catalog/objects.ts";
@@ -20,7 +20,11 @@ import { packsInUse } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
 
 /** Listing so many packs costs a bucket ten requests. */
-export const MOST_LISTED = 10_000;
+const MOST_LISTED = 10_000;
+const FEW_PACKS = 16;
+/** The time for the listing, and again for the few packs. `status` must end within 30 s. */
+const STEP_MS = 10_000;
+const LATE = Symbol("late");
 
 export interface Presence {
   /** Why a target cannot show all its copies, by the target's name. */
@@ -39,31 +43,52 @@ async function recordsInUse({ archive, records }: Copies, prefix: string): Promi
   return found;
 }
 
-async function problemOn(copies: Copies, target: Target, prefix: string, records: PackRecord[]) {
-  const keyOn = (record: PackRecord | null) =>
-    copies.isVerified(target.name, record) ? copies.on(target.name, record)!.key : null;
-  const listed = new Set(await Array.fromAsync(target.list(`packs/${prefix}`)));
+async function inTime<T>(work: Promise<T>, ms: number): Promise<T | typeof LATE> {
+  const late = Promise.withResolvers<typeof LATE>(), timer = setTimeout(late.resolve, ms, LATE);
+  return await Promise.race([work, late.promise]).finally(() => clearTimeout(timer));
+}
+
+/** Returns the key of the first recorded copy that is neither `listed` nor on the target, or null. */
+async function firstMissing(
+  copies: Copies,
+  target: Target,
+  records: readonly PackRecord[],
+  listed: ReadonlySet<string>,
+): Promise<string | null> {
   for (const record of records) {
-    const key = keyOn(record);
-    if (key === null || listed.has(key) || await hasObject(target, key)) continue;
+    const { key } = copies.on(target.name, record)!;
+    if (listed.has(key) || await hasObject(target, key)) continue;
     // The copy may have been drained, reclaimed or replaced since its record was read.
-    if (keyOn(await copies.records.reread(record.id)) !== key) continue;
-    return `target ${target.name}: ${key} is missing: run \`scoutfs archive verify\``;
+    if (copies.on(target.name, await copies.records.reread(record.id))?.key === key) return key;
   }
   return null;
 }
 
 /** `packs` is the most packs that one target has. A tape target is not asked: it lists its records. */
-export async function checkPresence(archive: Archive, packs: number): Promise<Presence> {
+export async function checkPresence(
+  archive: Archive,
+  packs: number,
+  stepMs = STEP_MS,
+): Promise<Presence> {
   const digits = packs <= MOST_LISTED ? 0 : packs <= 16 * MOST_LISTED ? 1 : 2;
   // The sample stays the same, so that asking again does not make a finding disappear.
   const prefix = "0".repeat(digits), copies = await Copies.of(archive);
-  const records = await recordsInUse(copies, prefix), problems = new Map<string, string>();
-  const asked = archive.targets.values().filter(({ readCost }) => readCost !== "cartridge");
-  await Promise.all(asked.map(async (target) => {
-    const problem = await problemOn(copies, target, prefix, records).catch(rethrowIfFatal);
-    if (problem === null) return;
-    problems.set(target.name, problem instanceof FsError ? problem.message : problem);
+  const all = await recordsInUse(copies, prefix), problems = new Map<string, string>();
+  let isSample = digits > 0;
+  const problemOn = async (target: Target): Promise<string | null> => {
+    const records = all.filter((record) => copies.isVerified(target.name, record));
+    const listed = await inTime(Array.fromAsync(target.list(`packs/${prefix}`)), stepMs);
+    const asked = listed === LATE ? records.slice(0, FEW_PACKS) : records;
+    isSample ||= asked.length < records.length;
+    const known = new Set(listed === LATE ? [] : listed);
+    const key = await inTime(firstMissing(copies, target, asked, known), stepMs);
+    if (key === LATE) return `target ${target.name}: it does not show its packs in time`;
+    return key && `target ${target.name}: ${key} is missing: run \`scoutfs archive verify\``;
+  };
+  const targets = archive.targets.values().filter(({ readCost }) => readCost !== "cartridge");
+  await Promise.all(targets.map(async (target) => {
+    const problem = await problemOn(target).catch((e) => rethrowIfFatal(e).message);
+    if (problem !== null) problems.set(target.name, problem);
   }));
-  return { problems, isSample: digits > 0 };
+  return { problems, isSample };
 }

@@ -7,6 +7,7 @@ import { parseConfig } from "../../../archive/base/policy/config.ts";
 import { sourceOf } from "../../../archive/base/target.ts";
 import { asSeenFromHere } from "../../../archive/host/env.ts";
 import { archiveStatus } from "../../../archive/service/status/status.ts";
+import { checkPresence } from "../../../archive/stored/copies/presence.ts";
 import { listLocal } from "../../../archive/stored/sources/open.ts";
 import { type ImportRecord, Imports } from "../../../archive/stored/state/imports.ts";
 import { changeOne, describeOne } from "../../../archive/stored/state/inodes.ts";
@@ -403,6 +404,17 @@ allClear<Case>("the source can go", test, {
     },
   },
   host: {
+    async "a target lists its packs slowly, or hangs on them"(rig) {
+      await rig.import("x.zip");
+      await endsWith(rig, "can go");
+      const archive = await rig.archive(), never = () => new Promise<never>(() => {});
+      const [a, b] = archive.targets.values();
+      const list = () => ({ [Symbol.asyncIterator]: () => ({ next: never }) });
+      Object.assign(a, { list });
+      Object.assign(b, { list, sizeOf: never });
+      const { problems } = await checkPresence(archive, 1, 500);
+      assert.deepEqual([...problems], [["b", "target b: it does not show its packs in time"]]);
+    },
     async "a target has deleted its older packs"(rig) {
       rig.set({ packBytes: 4096 });
       rig.sh("for f in a b c; do head -c 4000 /dev/urandom >src/$f; done");
