@@ -24,6 +24,8 @@ export interface CopiedFile {
 const MOST_READINGS = 3;
 /** The most files whose readings are remembered. */
 const MOST_FILES = 100_000;
+/** A pack's transfers note their steps at most this often, because a pack can have many files. */
+const STEP_MS = 500;
 
 export class AgentProgress {
   /** The counters from `readBytes` to `badCopies` are totals since the volume was opened. */
@@ -107,6 +109,21 @@ export class AgentProgress {
     if (!brings) return void this.otherSteps++;
     this.stepsTowardRoom++;
     this.workingOn = { ino, dataSeq };
+  }
+
+  /**
+   * Returns a function for a pack's transfers to call while they move. It notes steps on the pack's
+   * `files`, since storing one pack and reading it back can outlast `write_wait` on a slow link.
+   */
+  stepsOn(files: Iterable<CopiedFile>, clock: { now(): number }): () => void {
+    // The oldest file comes last, and so becomes `workingOn`. It counts for the most waits.
+    const newestFirst = [...files].sort((a, b) => b.dataSeq - a.dataSeq);
+    let notedAt = clock.now();
+    return () => {
+      if (Math.abs(clock.now() - notedAt) < STEP_MS) return;
+      notedAt = clock.now();
+      for (const file of newestFirst) this.noteWorkOn(file);
+    };
   }
 
   noteWriters(areBlocked: boolean): void {

@@ -140,7 +140,7 @@ export class Destinations {
 
   /**
    * Like `reach`, but also returns an error during the pause after a failed store, while a
-   * drive is stalled or a bucket's uploads hang, or after a drain.
+   * drive is stalled or a bucket's transfers hang, or after a drain.
    */
   async writable(name: string): Promise<string | FsError> {
     const target = this.archive.targets.get(name)!;
@@ -353,8 +353,8 @@ async function freeGeneration(target: Target, pack: SealedPack): Promise<number>
  * pack's writer and buffers can be freed.
  */
 const checkOf =
-  ({ id, seal, fingerprints }: SealedPack, hashers: Hashers): CheckObject => (chunks) =>
-    checkPack(chunks, { id, seal, fingerprints }, hashers);
+  ({ id, seal, fingerprints, onChunk }: SealedPack, hashers: Hashers): CheckObject => (chunks) =>
+    checkPack(chunks, { id, seal, fingerprints, onChunk }, hashers);
 
 const manifestOf = (pack: SealedPack): Promise<Uint8Array> =>
   manifestBytes(pack.size, async ({ offset, length }) => {

@@ -11,7 +11,7 @@ import { DamageError, damageFrom, rethrowIfFatal, TargetError } from "../../base
 import { firstReadable } from "../../base/first_readable.ts";
 import { readChecked } from "../../base/media.ts";
 import { byReadCost, type Target } from "../../base/target.ts";
-import { checkPack } from "../pack/check.ts";
+import { checkPack, type ExpectedPack } from "../pack/check.ts";
 import {
   type Manifest,
   type ManifestEntry,
@@ -110,7 +110,7 @@ export class PackReader {
   }
 
   /** Copies the whole pack into `file` while checking it, and returns its manifest. */
-  spool(pack: PackToRead, facts: PackFacts, file: SpoolFile): Promise<Manifest> {
+  spool(pack: PackToRead, facts: PackFacts & ExpectedPack, file: SpoolFile): Promise<Manifest> {
     return this.read(pack, async ({ target, key }) => {
       const read = () =>
         checkPack(spooled(target.read(key), file, facts.size), facts, this.copies.archive.hashers);

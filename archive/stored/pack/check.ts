@@ -38,6 +38,8 @@ export interface ExpectedPack {
    * Fingerprints of the members that this process has hashed, by their data's offset in the pack.
    */
   readonly fingerprints?: ReadonlyMap<number, string> | undefined;
+  /** Called whenever a check has received more of the pack. */
+  readonly onChunk?: (() => void) | undefined;
 }
 
 /** The position of a member's data in the pack, and the result of hashing that data. */
@@ -54,7 +56,9 @@ export async function checkPack(
   pack: ExpectedPack,
   hashers = inThisThread,
 ): Promise<Uint8Array> {
-  const iterator = chunks[Symbol.asyncIterator](), bytes = new Bytes(iterator);
+  const iterator = chunks[Symbol.asyncIterator](),
+    next = () => iterator.next().finally(pack.onChunk);
+  const bytes = new Bytes({ next });
   try {
     const seal = createHash("sha256"), seen: MemberDigest[] = [];
     const size = await readMembers(bytes, seal, pack, seen, hashers);

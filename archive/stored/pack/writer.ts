@@ -70,6 +70,11 @@ export interface SealedPack extends ByteSource, ExpectedPack {
   readonly drafts?: PackFile["drafts"];
 }
 
+/** Returns the pack, which now calls `onChunk` whenever a part of it is sent or read back. */
+export const watched = (pack: SealedPack, onChunk: () => void): SealedPack => (
+  { ...pack, onChunk, read: (into, at) => pack.read(into, at).finally(onChunk) }
+);
+
 export class PackWriter implements Disposable, AsyncDisposable {
   readonly #seal = createHash("sha256");
   readonly #lines: string[] = [];

@@ -12,7 +12,8 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { Position } from "../../../fs/live/volume.ts";
 import { SpoolError } from "../../base/errors.ts";
 import type { Agent } from "../../agent.ts";
-import type { PackWriter } from "../../stored/pack/writer.ts";
+import type { CopiedFile } from "../../base/progress.ts";
+import { type PackWriter, watched } from "../../stored/pack/writer.ts";
 import { PackRecords } from "../../stored/state/pack_records.ts";
 import { isBefore } from "../../stored/state/queues.ts";
 import { DrainedError } from "../../stored/state/store_fence.ts";
@@ -34,12 +35,14 @@ const BATCH_SHARE = 1 / 2;
 
 export interface OpenPack extends PackedContents {
   readonly writer: PackWriter;
+  /** The file of each piece. */
+  readonly sources: CopiedFile[];
   /** The value of `OpenPacks.position` when the pack was opened. */
   readonly since: Position;
 }
 
 /** The part of an `OpenPack` that is still needed after the pack has been stored. */
-type ClosedPack = Omit<OpenPack, "writer"> & { readonly key: string };
+type ClosedPack = Omit<OpenPack, "writer" | "sources"> & { readonly key: string };
 
 /**
  * Background work on a closed pack. A task that fails stays listed in `unstamped`, because its
@@ -112,10 +115,11 @@ export class ClosedPacks implements AsyncDisposable {
   }
 
   /** Waits until the previous pack is written, and then starts storing this pack. */
-  async add(key: string, { writer, ...rest }: OpenPack): Promise<void> {
+  async add(key: string, { writer, sources, ...rest }: OpenPack): Promise<void> {
     if (this.isBatchDue) await this.closeBatch();
     await this.#storing.at(-1)?.written;
     const pack = { ...rest, key }, { since } = pack;
+    const onChunk = this.agent.progress.stepsOn(sources, this.agent.clock);
     const isToBeStored = writer.pieces > 0 && !this.blocked.has(key);
     if (isToBeStored && PackBatch.isFor(this.agent, writer.head.targets)) {
       const batch = this.#batch ??= new PackBatch(
@@ -124,8 +128,8 @@ export class ClosedPacks implements AsyncDisposable {
         BATCH_SHARE * this.options.deviceBytes(),
       );
       if (isBefore(since, batch.since)) batch.since = since;
-      await batch.add(writer, pack);
-    } else this.#storeAndSettle(pack, writer, isToBeStored);
+      await batch.add(writer, pack, onChunk);
+    } else this.#storeAndSettle(pack, writer, isToBeStored, onChunk);
   }
 
   async closeBatch(): Promise<void> {
@@ -145,7 +149,12 @@ export class ClosedPacks implements AsyncDisposable {
    * written while the previous pack is read back. All later steps wait until the previous pack is
    * recorded.
    */
-  #storeAndSettle(pack: ClosedPack, writer: PackWriter, isToBeStored: boolean): void {
+  #storeAndSettle(
+    pack: ClosedPack,
+    writer: PackWriter,
+    isToBeStored: boolean,
+    onChunk: () => void,
+  ): void {
     const before = this.#storing.at(-1)?.done, written = Promise.withResolvers<void>();
     const bytes = writer.size;
     let unwritten = writer.head.targets.length;
@@ -156,7 +165,7 @@ export class ClosedPacks implements AsyncDisposable {
       if (isLast && earlier.status === "fulfilled") written.resolve();
     };
     const settle = async () => {
-      const stored = isToBeStored ? this.#store(writer, afterWriting) : null;
+      const stored = isToBeStored ? this.#store(writer, onChunk, afterWriting) : null;
       await Promise.allSettled([stored]);
       await writer[Symbol.asyncDispose]();
       await before;
@@ -206,8 +215,12 @@ export class ClosedPacks implements AsyncDisposable {
     }
   }
 
-  async #store(writer: PackWriter, afterWriting: () => Promise<void>): Promise<StoredPack> {
-    const { pieces, head: { targets } } = writer, pack = await writer.finish();
+  async #store(
+    writer: PackWriter,
+    onChunk: () => void,
+    afterWriting: () => Promise<void>,
+  ): Promise<StoredPack> {
+    const { pieces, head: { targets } } = writer, pack = watched(await writer.finish(), onChunk);
     const { destinations } = this.agent, slots = new Slots(STORES_AT_ONCE);
     const stores = targets.map((name) =>
       slots.run(() => destinations.store(name, pack, afterWriting))

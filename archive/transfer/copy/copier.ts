@@ -39,7 +39,7 @@ import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { currentStamp, type Stamp } from "../../stored/state/stamp.ts";
 import { Origins } from "../read/origins.ts";
-import { freedByRelease } from "../space/obstacle.ts";
+import { asCopied } from "../space/obstacle.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
 import { FileCopy } from "./file_copy.ts";
 import {
@@ -88,7 +88,7 @@ type AddPiece = (fetched: Fetched) => Promise<void>;
 /** The reasons for which the agent interrupts its copying. A command has none. */
 export interface Interruptions {
   /** Once this returns true, `add` starts no further file. */
-  readonly isCalledOff?: (() => boolean) | undefined;
+  readonly isCalledOff?: (() => boolean | Promise<boolean>) | undefined;
   /** While this returns true, a large file that frees no space is copied in turns (turn.ts). */
   readonly isSpaceAwaited?: IsSpaceAwaited | undefined;
 }
@@ -155,7 +155,7 @@ export class Copier implements AsyncDisposable {
     const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
     for await (const [group, contents] of groups) {
       for (const file of group) {
-        if (isCalledOff?.()) break;
+        if (await isCalledOff?.()) break;
         if (clock.now() - surveyedAt >= SURVEY_MS) {
           surveyedAt = clock.now();
           copied = await this.#copiedMeanwhile(due.slice(done));
@@ -165,7 +165,7 @@ export class Copier implements AsyncDisposable {
         else await this.#copy(file, copies, contents.get(file) ?? null);
         done++;
       }
-      if (isCalledOff?.()) break;
+      if (await isCalledOff?.()) break;
     }
     await this.#endBatch();
   }
@@ -369,10 +369,10 @@ export class Copier implements AsyncDisposable {
 
   /** Returns null if the file is copied in one go. Format 1 cannot resume a copy. */
   async #turnOf(file: SurveyedFile): Promise<Turn | null> {
-    const { clock, home } = this.agent, { isSpaceAwaited } = this.interruptions;
+    const { agent } = this, { isSpaceAwaited } = this.interruptions;
     const isOnePiece = file.info.size <= this.packs.pieceLimit(file.rule!.copies);
-    if (isSpaceAwaited === undefined || isOnePiece || freedByRelease(file) > 0) return null;
-    return await home.format() >= 2 ? new Turn(clock, isSpaceAwaited) : null;
+    if (isSpaceAwaited === undefined || isOnePiece) return null;
+    return await agent.home.format() >= 2 ? new Turn(agent, file, isSpaceAwaited) : null;
   }
 
   /**
@@ -439,8 +439,7 @@ export class Copier implements AsyncDisposable {
   }
 
   #count(file: SurveyedFile, bytes: number): Promise<void> | undefined {
-    const { ino, dataSeq, size } = file.info, freeableBytes = freedByRelease(file);
-    this.agent.progress.noteWorkOn({ ino, dataSeq, freeableBytes }, bytes / Math.max(size, 1));
+    this.agent.progress.noteWorkOn(asCopied(file), bytes / Math.max(file.info.size, 1));
     return this.#pacer.count(bytes);
   }
 

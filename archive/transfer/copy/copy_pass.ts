@@ -18,6 +18,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { changeAll, millisecondsOf } from "../../stored/state/inodes.ts";
 import { awaitsItsImport } from "../../stored/state/origin.ts";
 import { FOREVER, isBefore, TO_COPY } from "../../stored/state/queues.ts";
+import { areWritersHeld } from "../../stored/state/space.ts";
 import { lastLook, noteChanges, oldestNote } from "./ages.ts";
 import { copyChanging } from "./changing.ts";
 import { Copier, type Interruptions } from "./copier.ts";
@@ -65,12 +66,12 @@ export interface PassResult extends JobResult {
   readonly hasUnsettled: boolean;
 }
 
-const isSpaceAwaited = ({ pressure }: PassOptions): boolean =>
-  pressure !== undefined && (pressure.hasWriters || pressure.lacksStagingRoom);
-
-const interruptionsOf = (options: PassOptions, team?: CopyTeam): Interruptions => (
-  { isCalledOff: team?.isCalledOff, isSpaceAwaited: () => isSpaceAwaited(options) }
-);
+/** `run --once` has no `pressure`, and asks the mounts. The keeper's copying waits for its lock. */
+const interruptionsOf = (agent: Agent, { pressure }: PassOptions, team?: CopyTeam) => ({
+  isCalledOff: team?.isCalledOff,
+  isSpaceAwaited: () =>
+    pressure ? pressure.hasWriters || pressure.lacksStagingRoom : areWritersHeld(agent),
+} satisfies Interruptions);
 
 export async function copyPass(agent: Agent, options: PassOptions): Promise<PassResult> {
   using _lock = await agent.spool.lock(`copy-${agent.id}`);
@@ -83,7 +84,7 @@ export async function copyPass(agent: Agent, options: PassOptions): Promise<Pass
     if (team?.isCalledOff()) continue;
     const imported = await copyImported(agent, logFailure(agent), {
       yieldsWhenFull: team !== undefined,
-      isSpaceAwaited: () => isSpaceAwaited(options),
+      isSpaceAwaited: interruptionsOf(agent, options).isSpaceAwaited,
     });
     const hasCopied = agent.progress.stampedFiles > stamped;
     return {
@@ -175,7 +176,7 @@ async function copyPassed(agent: Agent, options: PassOptions, team?: CopyTeam): 
   const isDue = ({ info, stamp }: SurveyedFile) =>
     stamp !== null || failureOf(info) !== null ||
     isBefore({ seq: info.dataSeq, ino: info.ino }, appliedUpTo);
-  await copyFromQueue(agent, until, isDue, team, interruptionsOf(options, team));
+  await copyFromQueue(agent, until, isDue, team, interruptionsOf(agent, options, team));
 }
 
 async function copyFromQueue(
@@ -259,7 +260,7 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: CopyTeam) 
   await using copier = new Copier(agent, (outcome) => {
     if (outcome.result === "later") taken.delete(outcome.ino);
     log(outcome);
-  }, interruptionsOf(options, team));
+  }, interruptionsOf(agent, options, team));
   const { packs } = copier, noted = await oldestNote(agent);
   if (team !== undefined) packs.deviceBytes = (await volume.dataSpace()).total;
   packs.isBesideLooks = team === undefined;

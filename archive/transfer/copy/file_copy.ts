@@ -11,6 +11,7 @@
 import { EFBIG } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Agent } from "../../agent.ts";
+import { asCopied } from "../space/obstacle.ts";
 import { placeAfterCopy } from "../space/release_queue.ts";
 import { outcome, type SurveyedFile } from "../../stored/copies/survey.ts";
 import { MAX_PIECES, type PackedFile, type Piece } from "../../stored/pack/manifest.ts";
@@ -110,6 +111,7 @@ export class FileCopy {
       isChanging,
     }, data);
     pieces[index] = piece;
+    pack.sources.push(asCopied(this.file));
     this.#begun ??= created;
     this.#storedBytes += piece.length;
     if (isLast) this.#finish(pack);

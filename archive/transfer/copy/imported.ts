@@ -12,7 +12,7 @@ import { awaitsItsImport } from "../../stored/state/origin.ts";
 import { FOREVER, IMPORTED } from "../../stored/state/queues.ts";
 import { isOutdated } from "../../base/env.ts";
 import { Copier } from "./copier.ts";
-import { SHORT_TURN_MS } from "./turn.ts";
+import { type IsSpaceAwaited, SHORT_TURN_MS } from "./turn.ts";
 
 const LEAST_TURN_MS = 60_000;
 const ALERT = "sources of imports";
@@ -30,17 +30,20 @@ const nextImport = async (volume: Volume, seq: number): Promise<number | null> =
 export async function copyImported(
   agent: Agent,
   tell: TellOutcome,
-  { yieldsWhenFull, isSpaceAwaited }: { yieldsWhenFull: boolean; isSpaceAwaited: () => boolean },
+  { yieldsWhenFull, isSpaceAwaited }: { yieldsWhenFull: boolean; isSpaceAwaited: IsSpaceAwaited },
 ): Promise<JobResult> {
   const { volume, clock, policy, progress } = agent, began = clock.now();
   let nr = await nextImport(volume, 0);
   if (nr === null) return NOTHING_DONE;
   const copied = progress.stampedFiles, turnMs = Math.max(policy.settleMs, LEAST_TURN_MS);
-  const isOver = () =>
-    Math.abs(clock.now() - began) >= (isSpaceAwaited() ? SHORT_TURN_MS : turnMs) ||
-    isOutdated(agent);
+  let isCut = false;
+  const isOver = () => isCut || Math.abs(clock.now() - began) >= turnMs || isOutdated(agent);
+  const isCalledOff = async () => {
+    isCut ||= Math.abs(clock.now() - began) >= SHORT_TURN_MS && await isSpaceAwaited();
+    return isOver();
+  };
   let isFull = false, away: string | null = null;
-  await using copier = new Copier(agent, tell, { isCalledOff: isOver, isSpaceAwaited });
+  await using copier = new Copier(agent, tell, { isCalledOff, isSpaceAwaited });
   const mustEnd = () => isOver() || isFull || copier.packs.areAllBlocked;
   for (; nr !== null && !mustEnd(); nr = await nextImport(volume, nr + 1)) {
     for await (const entries of IMPORTED.walk(volume, nr, { seq: nr, ino: 0 })) {

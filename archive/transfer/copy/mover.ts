@@ -6,7 +6,7 @@
  * at.
  */
 
-import { freshReports, readSpaceState } from "../../stored/state/space.ts";
+import { areWritersHeld, readSpaceState } from "../../stored/state/space.ts";
 import type { Agent } from "../../agent.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../../stored/copies/copies.ts";
@@ -50,7 +50,7 @@ export class Mover {
 
   async #workFrom(first: CopyJob): Promise<boolean> {
     const { agent } = this;
-    const isSpaceAwaited = async () => freshReports(agent, await readSpaceState(agent)).length > 0;
+    const isSpaceAwaited = () => areWritersHeld(agent);
     await using copier = new Copier(agent, logFailure(agent), { isSpaceAwaited });
     const { packs } = copier;
     packs.deviceBytes = (await agent.volume.dataSpace()).total;

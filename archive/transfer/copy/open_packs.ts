@@ -257,7 +257,7 @@ export class OpenPacks implements AsyncDisposable {
       roomBytes,
     );
     const writer = new PackWriter(file, head, this.agent.hashers);
-    const pack = { writer, files: [], unfinished: new Map(), since: this.position };
+    const pack = { writer, sources: [], files: [], unfinished: new Map(), since: this.position };
     this.#open.set(key, pack);
     return pack;
   }

@@ -11,7 +11,7 @@ import type { Position } from "../../../fs/live/volume.ts";
 import type { StoreBatch } from "../../base/target.ts";
 import type { Agent } from "../../agent.ts";
 import type { Stored, Unverified } from "../../stored/copies/destinations.ts";
-import type { PackWriter } from "../../stored/pack/writer.ts";
+import { type PackWriter, watched } from "../../stored/pack/writer.ts";
 import type { PackFacts } from "../../stored/state/pack_records.ts";
 
 /**
@@ -68,14 +68,14 @@ export class PackBatch<Note> {
 
   /**
    * Starts writing the pack, and returns without waiting for the write to end. `writer` is disposed
-   * of after the write.
+   * of after the write. `onChunk` is called while the pack is written, and while it is read back.
    */
-  async add(writer: PackWriter, note: Note): Promise<void> {
+  async add(writer: PackWriter, note: Note, onChunk: () => void): Promise<void> {
     const atOnce = Math.max(...writer.head.targets.map((name) => this.#on(name)?.atOnce ?? 1));
     while (this.#writing.size >= atOnce) await this.nextWritten();
     this.#pieces += writer.pieces;
     this.#bytes += writer.size;
-    const written = this.#write(writer);
+    const written = this.#write(writer, onChunk);
     const ended: Promise<void> = written.then(
       ({ results }) => results.every((result) => result instanceof FsError),
       () => true, // The caller of `finish` gets the error.
@@ -93,10 +93,10 @@ export class PackBatch<Note> {
     return batch;
   }
 
-  async #write(writer: PackWriter): Promise<StoredPack<Stored | Unverified>> {
+  async #write(writer: PackWriter, onChunk: () => void): Promise<StoredPack<Stored | Unverified>> {
     await using _spooled = writer;
     const { destinations } = this.agent, { pieces, head: { targets } } = writer;
-    const pack = await writer.finish(), { id, size, seal } = pack;
+    const pack = watched(await writer.finish(), onChunk), { id, size, seal } = pack;
     const stores = targets.map((name) => {
       const batch = this.#on(name);
       return batch ? destinations.append(name, batch, pack) : destinations.store(name, pack);

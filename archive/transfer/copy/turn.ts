@@ -7,9 +7,12 @@
  * where to resume. So the file is completed however long the programs wait.
  */
 
+import { SM_SIZE } from "../../../format/constants.ts";
 import { EAGAIN } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { WallClock } from "../../base/env.ts";
+import type { Agent } from "../../agent.ts";
+import type { SurveyedFile } from "../../stored/copies/survey.ts";
+import { freedByRelease, ReleaseCheck } from "../space/obstacle.ts";
 
 /** While programs wait for space, copying that frees none goes on for this long at a time. */
 export const SHORT_TURN_MS = 10_000;
@@ -29,14 +32,27 @@ export class Turn {
   /** When the first piece of this turn began. */
   #storingSince: number | null = null;
 
-  constructor(private readonly clock: WallClock, private readonly isSpaceAwaited: IsSpaceAwaited) {
-    this.#began = clock.now();
+  constructor(
+    private readonly agent: Agent,
+    private readonly file: SurveyedFile,
+    private readonly isSpaceAwaited: IsSpaceAwaited,
+  ) {
+    this.#began = agent.clock.now();
   }
 
   /** Call it before each piece. */
   async isOver(): Promise<boolean> {
-    const now = this.clock.now(), since = this.#storingSince ??= now;
+    const now = this.agent.clock.now(), since = this.#storingSince ??= now;
     const leastMs = Math.max(SHORT_TURN_MS, Math.abs(since - this.#began));
-    return Math.abs(now - since) >= leastMs && await this.isSpaceAwaited();
+    return Math.abs(now - since) >= leastMs && await this.isSpaceAwaited() &&
+      !await this.#freesSpace();
+  }
+
+  /** Whether the copy lets the agent release the file, and that frees much of what is copied. */
+  async #freesSpace(): Promise<boolean> {
+    const { agent, file } = this, { onlineBlocks, offlineBlocks } = file.info;
+    if (freedByRelease(file) < (onlineBlocks + offlineBlocks) * SM_SIZE / 2) return false;
+    const obstacle = await new ReleaseCheck(agent, [file], "automatic").obstacleTo(file, "inode");
+    return obstacle === null || obstacle.kind === "lacks copy";
   }
 }

@@ -15,6 +15,7 @@
 import { SM_SIZE } from "../../../format/constants.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Range } from "../../../fs/live/volume.ts";
+import type { CopiedFile } from "../../base/progress.ts";
 import type { Agent } from "../../agent.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { Copies } from "../../stored/copies/copies.ts";
@@ -88,6 +89,11 @@ export const isForReleasing = (file: SurveyedFile): boolean => obstacleInRule(fi
 /** The bytes that an automatic release can free once the file is copied. */
 export const freedByRelease = (file: SurveyedFile): number =>
   isForReleasing(file) ? spaceOf(file) : 0;
+
+/** Describes the file for `AgentProgress.noteWorkOn`. */
+export const asCopied = (file: SurveyedFile): CopiedFile => (
+  { ino: file.info.ino, dataSeq: file.info.dataSeq, freeableBytes: freedByRelease(file) }
+);
 
 /**
  * Whether a program could be writing to the file now. A write waits until the whole file is online,

@@ -18,6 +18,8 @@ import { PackReader } from "../../stored/copies/pack_reader.ts";
 import { dependentsOf, queueFilesOf } from "../../stored/copies/stamped_files.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { orderThaw } from "../../transfer/read/thaw.ts";
+import { asCopied, isForReleasing } from "../../transfer/space/obstacle.ts";
+import { watched } from "../../stored/pack/writer.ts";
 import { packPrefix } from "../../stored/pack/manifest.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";
 import { type Copy, type PackRecord, recordOf } from "../../stored/state/pack_records.ts";
@@ -190,10 +192,11 @@ export class PackRepair {
     const ids = await Promise.all(lacking.map((name) => agent.destinations.writable(name)));
     if (ids.some((id) => !(id instanceof FsError))) {
       using file = agent.spool.create();
-      const isFetched = await this.#fetch(file, mayThaw);
+      const onChunk = await this.#stepsTowardRoom();
+      const isFetched = await this.#fetch(file, mayThaw, onChunk);
       // Check the record again, because fetching from tape can take hours.
       if (!await this.#followRecord()) return false;
-      if (isFetched) await this.#storeLacking(file);
+      if (isFetched) await this.#storeLacking(file, onChunk);
     }
     const { record } = this;
     if (this.hasNoWholeCopy) {
@@ -205,15 +208,33 @@ export class PackRepair {
     return true;
   }
 
+  /**
+   * Returns the function by which the repair shows its progress to the waits for space. The pack's
+   * online files cannot be released before it ends. A sample of them is enough.
+   */
+  async #stepsTowardRoom(): Promise<() => void> {
+    const { agent, agent: { progress }, record } = this;
+    const isKeeper = progress.lastPassAt !== undefined;
+    for await (const sample of isKeeper ? dependentsOf(agent, record.id) : []) {
+      const files = sample.filter(isForReleasing);
+      // Count the repair as a reading of the files, so that one that keeps failing stops counting.
+      for (const file of files) {
+        progress.noteWorkOn(asCopied(file), Math.min(1, record.size / file.info.size) / 2);
+      }
+      return progress.stepsOn(files.map(asCopied), agent.clock);
+    }
+    return () => {};
+  }
+
   /** Fetches the pack from a good copy into the spool file. Returns whether that succeeded. */
-  async #fetch(file: SpoolFile, mayThaw: boolean): Promise<boolean> {
+  async #fetch(file: SpoolFile, mayThaw: boolean, onChunk: () => void): Promise<boolean> {
     const { agent, copies, record } = this;
     const good = [...this.#with("good"), ...this.#with("repaired")]
       .filter(({ target }) => copies.isVerified(target, record));
     const locations = copies.locationsOn(good.map(({ target }) => target), record);
     const failure = await new PackReader(copies).spool(
       { id: record.id, record, locations },
-      record,
+      { ...record, onChunk },
       file,
     )
       .catch((e: unknown) => mayThaw ? orderThaw(agent, e) : Promise.reject(e))
@@ -228,9 +249,9 @@ export class PackRepair {
     return failure === null;
   }
 
-  async #storeLacking(file: SpoolFile): Promise<void> {
+  async #storeLacking(file: SpoolFile, onChunk: () => void): Promise<void> {
     const { agent, copies, record } = this;
-    const pack = { ...record, read: (into: Uint8Array, at: number) => file.read(into, at) };
+    const pack = watched({ ...record, read: (into, at) => file.read(into, at) }, onChunk);
     for (const finding of this.#with("bad")) {
       const badKey = copies.on(finding.target, record)?.key;
       await agent.destinations.repair(finding.target, pack, badKey, async (id, copy) => {

@@ -536,3 +536,37 @@ crowdTest("a writer waits behind many files that free nothing", KEPT_FIRST, asyn
   await poured.done;
   assert.ok(poured.longestMs > 4 * KEPT_FIRST.writeWaitMs, "the writer did not have to wait");
 });
+
+const SLOW_LINK = { rules: [rule("", ["a", "b"])], writeWaitMs: 4000, copyRate: Infinity };
+
+/** Makes each chunk that the agent reads from target `b` take so long that a file takes 20 s. */
+function slowDown(rig: Rig): Promise<void> {
+  const env = rig.env.bind(rig);
+  rig.env = (options) => {
+    const made = env(options), target = made.targets.get("b")!, read = target.read.bind(target);
+    target.read = async function* (key, range) {
+      for await (const chunk of read(key, range)) {
+        if (key.startsWith("packs/")) await made.clock.sleep(20_000 * chunk.length / DEVICE);
+        yield chunk;
+      }
+    };
+    return made;
+  };
+  return Promise.resolve();
+}
+
+for (const isRepair of [false, true]) {
+  const what = isRepair ? "repairing" : "storing";
+  crowdTest(`${what} one pack on a slow link is progress`, SLOW_LINK, async (crowd, rig) => {
+    if (isRepair) rig.places.b.fault = "away";
+    await crowd.save(undefined, 0.875 * DEVICE);
+    if (isRepair) {
+      await crowd.until(() => crowd.monitor.done.copied.files > 0);
+      rig.places.b.fault = null;
+      await crowd.until(() => rig.places.b.packs().length > 0);
+    }
+    const began = rig.now;
+    await crowd.pour(undefined, DEVICE / 4).done;
+    assert.ok(rig.now - began > 2 * SLOW_LINK.writeWaitMs, "the writer did not have to wait");
+  }, slowDown);
+}

@@ -116,6 +116,8 @@ Deno.test("so does the copy of one large imported file, which the next pass resu
   const pressure = { isHigh: true, isUrgent: true, hasWriters: true, lacksStagingRoom: false };
   rig.step = (what) => void (rig.now += /store packs/.test(what) ? 4_000 : 0);
   const agent = agentOf(await rig.archive()), giant = rig.known("giant");
+  // Releasing the file would free only the little that this read has staged.
+  await rig.whileServing(async () => assert.equal(await readAt(rig, giant, 0), 0));
   let passes = 0;
   for (; originsOn(rig).length > 0; passes++) {
     assert.ok(passes < 16, "a pass stores no piece");
@@ -134,6 +136,9 @@ Deno.test("--delete removes nothing if the source has been emptied", async () =>
   const before = originsOn(rig);
   rig.sh("find src -mindepth 1 -delete");
   assert.match(`${await rig.import("src", { deletes: true })}`, /the source has no file left/);
+  rig.sh("mkdir src/lost+found; touch src/.DS_Store");
+  const options = { deletes: true, excludes: ["lost+found", ".DS_Store"] };
+  assert.match(`${await rig.import("src", options)}`, /the source has no file left/);
   assert.deepEqual(originsOn(rig), before);
 });
 
