@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { hostsTest, leaveClean, TestHost } from "../helpers/hosts.ts";
 import { serveDisk } from "../helpers/slow_disk.ts";
-import { processOf, signal, until } from "../helpers/volume.ts";
+import { processOf, run, signal, until } from "../helpers/volume.ts";
 
 hostsTest(
   "a mount that was fenced at its paths ends when they are back, and has overwritten nothing",
@@ -37,7 +37,7 @@ hostsTest(
     await stale;
 
     assert.match(await client.log(), /this mount was fenced/);
-    assert.ok(!Deno.readTextFileSync(`${dir}/data`).includes("stale"));
+    assert.equal((await run("grep", ["-c", "stale", `${dir}/data`])).out, "0\n");
     assert.equal(await leader.sh("head -1 f"), "fresh\n");
     await leaveClean([leader]);
   },
