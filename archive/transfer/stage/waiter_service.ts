@@ -238,11 +238,13 @@ export class WaiterService {
     const { agent, waiter, file } = one, failure = await this.#stage(one);
     // Fail only the calls of this kind that wait for this block. Other blocks may have a good copy,
     // other calls may need less of the file, and other users may still be within `stage_per_day`.
-    const fail = (errno: number) =>
-      this.waiters.failWaiters(waiter.ino, errno, waiter.offset, {
+    const fail = (errno: number) => {
+      one.wait.failedAt = waiter.offset;
+      return this.waiters.failWaiters(waiter.ino, errno, waiter.offset, {
         op: waiter.op,
         ...errno === EDQUOT && waiter.uid !== null && { uid: waiter.uid },
       });
+    };
     if (failure instanceof RefusalError) {
       this.#refusals.log(failure, () => `${nameOf(file)} is not staged`);
       await fail(failure.errno);

@@ -46,6 +46,11 @@ export interface Wait {
   nextTry: number;
   /** The offset at which the waiter last got its data or an error. */
   servedAt?: number;
+  /**
+   * The offset at which the waiter has got an error, until the mount lists another. Its next call
+   * can follow so quickly that it continues this wait, but may need less of the file.
+   */
+  failedAt?: number | undefined;
   /** Why the last recall could not serve the waiter. */
   obstacle?: FsError | null;
   /** Set while the tries fail only for lack of space. */
@@ -146,7 +151,8 @@ const keyOf = ({ ino, offset, needsAll, op }: Waiter): string =>
  * at once, so staging further parts would never end.
  */
 const hasLostParts = (wait: Wait, { op, offset }: Waiter): boolean =>
-  op !== "read" && (wait.waiter.needsAll || offset < wait.waiter.offset);
+  op !== "read" && wait.failedAt === undefined &&
+  (wait.waiter.needsAll || offset < wait.waiter.offset);
 
 export class Waits {
   #waits = new Map<string, Wait>();
@@ -183,6 +189,7 @@ export class Waits {
     for (const [key, seen] of listed) {
       const wait = this.#waits.get(key) ?? { waiter: seen, since: now, nextTry: now };
       const waiter = hasLostParts(wait, seen) ? { ...seen, needsAll: true } : seen;
+      if (seen.offset !== wait.failedAt) wait.failedAt = undefined;
       this.#waits.set(key, Object.assign(wait, { waiter }));
       const recall = this.recallFor(waiter);
       if (recall !== undefined && !recall.neighbour) recall.last = { waiter, at: now };

@@ -320,3 +320,11 @@ appendTest("an append waits behind older files that free nothing", async ({ rig,
 }, {
   policy: { copyRate: RATE / 8, rules: [rule("kept/", ["a"], false), rule("", ["a"])] },
 });
+
+appendTest("a truncation right after one that got ENOSPC gets its own answer", async (t) => {
+  const { rig, table } = t;
+  rig.file("scratch/f", 0.7 * DEVICE);
+  assert.equal(await waitToChange(rig, table, { truncatesTo: HALF - FILE }), ENOSPC);
+  assert.equal(await waitToChange(rig, table, { truncatesTo: HALF - 2 * FILE }), ENOSPC);
+  assert.equal(await waitToChange(rig, table, { truncatesTo: 0.24 * DEVICE }), 0);
+});
