@@ -52,7 +52,7 @@ import { Blocked } from "./blocked_targets.ts";
 import type { OpenPack } from "./closed_packs.ts";
 import { OpenPacks } from "./open_packs.ts";
 import { Pacer } from "./pacer.ts";
-import { type IsSpaceAwaited, Turn, TurnOverError } from "./turn.ts";
+import { FileTurn, type IsSpaceAwaited, TurnOverError } from "./turn.ts";
 import { unchangedPieces } from "./unchanged.ts";
 import { retryNames, tryingAgain } from "../../stored/copies/retries.ts";
 import { stageFile } from "../stage/stage_file.ts";
@@ -368,11 +368,11 @@ export class Copier implements AsyncDisposable {
   }
 
   /** Returns null if the file is copied in one go. Format 1 cannot resume a copy. */
-  async #turnOf(file: SurveyedFile): Promise<Turn | null> {
+  async #turnOf(file: SurveyedFile): Promise<FileTurn | null> {
     const { agent } = this, { isSpaceAwaited } = this.interruptions;
     const isOnePiece = file.info.size <= this.packs.pieceLimit(file.rule!.copies);
     if (isSpaceAwaited === undefined || isOnePiece) return null;
-    return await agent.home.format() >= 2 ? new Turn(agent, file, isSpaceAwaited) : null;
+    return await agent.home.format() >= 2 ? new FileTurn(agent, file, isSpaceAwaited) : null;
   }
 
   /**

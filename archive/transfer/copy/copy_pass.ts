@@ -1,6 +1,7 @@
 /**
  * One copy pass. It copies the files in the queue of retries, then the changed files in the
- * data_seq index from the cursor on, and then imported files.
+ * data_seq index from the cursor on, and then imported files. Each queue gets one turn (turn.ts), so
+ * that what users write never waits for weeks behind it.
  *
  * Invariant: the cursor passes only files that are stamped, queued, changed again or excluded.
  */
@@ -27,6 +28,7 @@ import { CopyCursor, copyCursor, rulesAppliedUpTo } from "../../stored/state/cop
 import { copyImported } from "./imported.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
+import { QueueTurn } from "./turn.ts";
 import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../../stored/copies/retries.ts";
 import {
   nameOf,
@@ -78,7 +80,7 @@ export async function copyPass(agent: Agent, options: PassOptions): Promise<Pass
   const stamped = agent.progress.stampedFiles;
   for (;;) {
     const team = options.member && new CopyTeam(agent, options.member);
-    await copyPassed(agent, options, team);
+    const hasQueued = await copyPassed(agent, options, team);
     const { oldest, ...changed } = await copyChanged(agent, options, team);
     if (isOutdated(agent)) return { ...changed, progress: "more" };
     if (team?.isCalledOff()) continue;
@@ -87,8 +89,9 @@ export async function copyPass(agent: Agent, options: PassOptions): Promise<Pass
       isSpaceAwaited: interruptionsOf(agent, options).isSpaceAwaited,
     });
     const hasCopied = agent.progress.stampedFiles > stamped;
+    const hasMore = imported.progress === "more" || hasCopied && hasQueued && team !== undefined;
     return {
-      progress: imported.progress === "none" && hasCopied ? "some" : imported.progress,
+      progress: hasMore ? "more" : hasCopied ? "some" : imported.progress,
       problems: [...changed.problems, ...imported.problems, ...await failingFiles(agent, oldest)],
       hasUnsettled: changed.hasUnsettled,
     };
@@ -169,14 +172,19 @@ export const copyQueued = (agent: Agent, until: number): Promise<void> =>
 /**
  * Copies the queued files that have a stamp, have failed before, or that the copy passes have
  * already reached. Other queued files are left to `copyChanged`, which waits for them to settle.
+ * Returns true if its turn has ended before the queue has.
  */
-async function copyPassed(agent: Agent, options: PassOptions, team?: CopyTeam): Promise<void> {
+async function copyPassed(agent: Agent, options: PassOptions, team?: CopyTeam): Promise<boolean> {
   const until = options.retriesAll ? FOREVER : agent.clock.now();
   const appliedUpTo = await rulesAppliedUpTo(agent);
   const isDue = ({ info, stamp }: SurveyedFile) =>
     stamp !== null || failureOf(info) !== null ||
     isBefore({ seq: info.dataSeq, ino: info.ino }, appliedUpTo);
-  await copyFromQueue(agent, until, isDue, team, interruptionsOf(agent, options, team));
+  const { isSpaceAwaited } = interruptionsOf(agent, options);
+  const turn = new QueueTurn(agent, isSpaceAwaited, team !== undefined);
+  const isCalledOff = () => team?.isCalledOff() || turn.check();
+  await copyFromQueue(agent, until, isDue, team, { isCalledOff, isSpaceAwaited });
+  return turn.isOver;
 }
 
 async function copyFromQueue(
@@ -201,7 +209,7 @@ async function copyFromQueue(
     const committedSeq = await agent.volume.committedSeq();
     const { files } = await survey(agent, entries.filter(({ ino }) => !failed.has(ino)));
     await copier.add(files.filter(isDue), await Copies.of(agent), committedSeq);
-    if (copier.packs.areAllBlocked || team?.isCalledOff()) break;
+    if (copier.packs.areAllBlocked || await interruptions?.isCalledOff?.()) break;
   }
   await copier.packs.finish();
 }

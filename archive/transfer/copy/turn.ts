@@ -1,21 +1,24 @@
 /**
- * Ends the turn of a large file that frees no space, while programs wait for space. Copying a file
- * of terabytes takes hours, and the files that can be released would wait behind it. copier.ts
- * stops such a file between two pieces, and a later pass resumes it (unchanged.ts).
+ * Ends the turns of copying that can last for days while other files wait: that of a queue, and that
+ * of one large file. A later pass goes on where the turn has ended. A file is stopped between two
+ * pieces, and only while programs wait for space that it does not free (unchanged.ts resumes it).
  *
- * Invariant: a turn stores at least one piece, and spends more time on storing than on finding out
- * where to resume. So the file is completed however long the programs wait.
+ * Invariant: a file's turn stores at least one piece, and spends more time on storing than on finding
+ * out where to resume. So the file is copied however long programs wait.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
 import { EAGAIN } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Agent } from "../../agent.ts";
+import { isOutdated } from "../../base/env.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { freedByRelease, ReleaseCheck } from "../space/obstacle.ts";
 
 /** While programs wait for space, copying that frees none goes on for this long at a time. */
-export const SHORT_TURN_MS = 10_000;
+const SHORT_TURN_MS = 10_000;
+/** Otherwise a queue's turn lasts for `settle`, but at least this long. */
+const LEAST_TURN_MS = 60_000;
 
 /** Whether programs wait for space that copying can free. */
 export type IsSpaceAwaited = () => boolean | Promise<boolean>;
@@ -26,8 +29,34 @@ export class TurnOverError extends FsError {
   }
 }
 
+/** One walk of a queue that may hold weeks of work. */
+export class QueueTurn {
+  /** Whether `check` has ended the turn. */
+  isOver = false;
+  readonly #began: number;
+
+  /** Without `isLimited`, only programs that wait for space end the turn. */
+  constructor(
+    private readonly agent: Agent,
+    private readonly isSpaceAwaited: IsSpaceAwaited,
+    private readonly isLimited = true,
+  ) {
+    this.#began = agent.clock.now();
+  }
+
+  /** Returns whether the turn is over. Call it before each file. */
+  readonly check = async (): Promise<boolean> => {
+    const { agent, agent: { clock, policy } } = this;
+    const ms = Math.abs(clock.now() - this.#began);
+    if (this.isOver ||= isOutdated(agent)) return true;
+    if (ms < SHORT_TURN_MS) return false;
+    return this.isOver = this.isLimited && ms >= Math.max(policy.settleMs, LEAST_TURN_MS) ||
+      await this.isSpaceAwaited();
+  };
+}
+
 /** One try to copy a file. Create it before the file is compared with its stored pieces. */
-export class Turn {
+export class FileTurn {
   readonly #began: number;
   /** When the first piece of this turn began. */
   #storingSince: number | null = null;

@@ -109,6 +109,21 @@ Deno.test("an import's turn ends early when a program waits for space", async ()
   assert.ok(originsOn(rig).length > 0 && originsOn(rig).length < 12);
 });
 
+Deno.test("imported files that have failed once take turns with users' files too", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir -p src/d; for i in $(seq 12); do head -c 300000 /dev/urandom >src/d/$i; done");
+  await rig.import();
+  rig.sh("mv src/d away");
+  assert.match(await rig.once(), /files cannot be copied/);
+  rig.sh("mv away src/d");
+  rig.now += 120_000;
+  const pressure = { isHigh: true, isUrgent: true, hasWriters: true, lacksStagingRoom: false };
+  const own = rig.file("own");
+  rig.step = (what) => void (rig.now += /store packs/.test(what) ? 4_000 : 0);
+  await copyPass(agentOf(await rig.archive()), { settleMs: 0, retriesAll: false, pressure });
+  assert.ok(own.stamp() !== null && originsOn(rig).length > 0 && originsOn(rig).length < 12);
+});
+
 Deno.test("so does the copy of one large imported file, which the next pass resumes", async () => {
   using rig = await ImportRig.begin(["a"], { packBytes: 128 << 10 });
   rig.sh("mkdir src; head -c 2000000 /dev/urandom >src/giant");
