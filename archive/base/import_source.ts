@@ -23,6 +23,8 @@ export interface DirectoryAddress {
    * filesystem is assumed not to be mounted.
    */
   readonly ino: number;
+  /** Some of the mount points below the directory when it was last imported. */
+  readonly mounts?: readonly string[] | undefined;
   /** The inode number in decimal, if it is too large for `ino` to hold exactly. */
   readonly exactIno?: string | undefined;
   /** The directory's creation time, if its filesystem reports one. */

@@ -119,7 +119,7 @@ export class SourceCalls {
    * the reason for each that is silent, by its mount point or by `path`.
    */
   async silentAt(path: string): Promise<Map<string, string>> {
-    const below = [...this.#mounts().keys()].filter((at) => isBelow(at, path));
+    const below = this.mountsBelow(path);
     const silent = new Map<string, string>();
     await Promise.all([path, ...below].map(async (at) => {
       const ask = () => this.#probe(at);
@@ -158,6 +158,11 @@ export class SourceCalls {
   }
 
   /** Returns the topmost mount at each mount point. */
+  /** Returns the mount points below a directory. It asks no filesystem. */
+  mountsBelow(path: string): string[] {
+    return [...this.#mounts().keys()].filter((at) => isBelow(at, path));
+  }
+
   #mounts(): ReadonlyMap<string, Mount> {
     const { mounts = mountTable } = this.options, at = performance.now();
     if (this.#table === null || at - this.#table.at > TABLE_MS) {

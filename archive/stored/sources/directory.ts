@@ -127,11 +127,21 @@ export class DirectoryReader implements SourceReader {
     // Check the mount again, because the whole source may have disappeared since it was opened.
     await using again = new DirectoryReader(this.address, this.calls);
     await again.#requireMounted();
+    const absent = e.errno === ENOENT ? this.#absentMountOver(path) : undefined;
+    if (absent !== undefined) {
+      const advice = "mount it, or repeat the import if it is gone for good";
+      throw new SourceAwayError(`source ${absent}: nothing is mounted there: ${advice}`, true);
+    }
     const line = `its source ${path} cannot be read: ${strerror(e.errno)}`;
     if (!OF_THE_FILE.includes(e.errno)) throw new SourceAwayError(line);
     const advice = "put it back and repeat the import, or remove the file from the volume";
     throw new DamageError(e.errno === ENOENT ? `${line}: ${advice}` : line);
   };
+
+  #absentMountOver(path: string): string | undefined {
+    const { directory, mounts = [] } = this.address, present = this.calls.mountsBelow(directory);
+    return mounts.find((mount) => path.startsWith(`${mount}/`) && !present.includes(mount));
+  }
 
   async [Symbol.asyncDispose](): Promise<void> {
     const all = [...this.#directories.values(), ...this.#tarFiles.values()];
@@ -186,11 +196,17 @@ class DirectoryFile implements SourceFile {
   async read(into: Uint8Array, offset: number): Promise<void> {
     // Read into a private buffer, because a call that has missed its deadline may still write to it
     // later.
-    const own = new Uint8Array(into.length);
+    const { size, at, member } = this.location, { path } = this.file;
+    // Ask for one byte beyond a plain file's end, since a gateway can show too small a size.
+    const isLast = at === undefined && member === undefined && offset + into.length === size;
+    const own = new Uint8Array(into.length + Number(isLast));
     const length = await this.file.read(own, offset).catch(this.#fail);
     await this.requireUnchanged();
-    if (length < own.length) throw new DamageError(`its source ${this.file.path} ends too early`);
-    into.set(own);
+    if (length < into.length) throw new DamageError(`its source ${path} ends too early`);
+    if (length > into.length) {
+      throw new DamageError(`its source ${path} has more than the ${size} bytes that it shows`);
+    }
+    into.set(own.subarray(0, into.length));
   }
 
   async *dataRanges(): AsyncIterable<Range> {

@@ -32,6 +32,9 @@ import { isTar } from "./tar_headers.ts";
 import { type Names, TarListing } from "./tar_listing.ts";
 import { type Stream, TarStream } from "./tar_stream.ts";
 
+/** An import's record must fit into one attribute, so it names only so many mount points. */
+const MOST_MOUNTS = 64;
+
 /**
  * Returns the function that creates readers for sources. The readers of one bucket share a
  * connection, which is closed when `held` is disposed of.
@@ -116,8 +119,14 @@ export async function listLocal(
     await using stack = new AsyncDisposableStack();
     const root = stack.use(await open(real, TO_ENTER, calls)),
       address = await addressOf(real, root);
+    const mounts = calls.mountsBelow(real).slice(0, MOST_MOUNTS);
     stack.move();
-    return new DirectoryListing(root, address, volumeDevice, silent);
+    return new DirectoryListing(
+      root,
+      mounts.length > 0 ? { ...address, mounts } : address,
+      volumeDevice,
+      silent,
+    );
   }
   return await listTarFiles(env, files, options);
 }
