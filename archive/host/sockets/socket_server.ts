@@ -27,6 +27,8 @@ import { type CallFailure, connection, sendLine, type SocketNames } from "./sock
 const RETRY_MS = 10_000;
 /** The server reads so many calls of one user at once. Her other calls take no memory yet. */
 const READ_PER_USER = 32;
+/** A question of at most this size waits in its own queue, and holds up none of her other calls. */
+const SMALL_CHARS = 8192;
 /** A user's further connections are turned away, because each takes one of our descriptors. */
 const OPEN_PER_USER = 1024;
 const BUSY: CallFailure = { errno: EBUSY, failure: "the agent is busy" };
@@ -63,6 +65,8 @@ export class SocketServer implements AsyncDisposable {
   readonly #calls = new Map<Socket, Promise<void>>();
   readonly #slots = new KeyedSlots<number>(READ_PER_USER);
   readonly #timer: ReturnType<typeof setInterval>;
+  /** Counts each user's connections. */
+  readonly #open = new KeyedSlots<number>(OPEN_PER_USER);
   #isEnded = false;
   /** Resolves when the first attempt to listen has succeeded or failed. */
   readonly opened: Promise<void>;
@@ -79,8 +83,8 @@ export class SocketServer implements AsyncDisposable {
 
   async #listen(): Promise<void> {
     const { requests: path, questions: link } = this.names;
-    // Listen again if somebody has removed the socket, as a cleaner of the runtime directory may.
-    if (this.#server.listening && !existsSync(path)) this.#server.close();
+    // Listen again if somebody has removed the socket or its link, as a cleaner of the runtime directory may.
+    if (this.#server.listening && !existsSync(link)) this.#server.close();
     if (this.#server.listening) return;
     if (await isServed(path) || this.#isEnded || this.#server.listening) return;
     Deno.mkdirSync(dirname(path), { recursive: true });
@@ -98,8 +102,8 @@ export class SocketServer implements AsyncDisposable {
     socket.on("error", () => socket.destroy());
     try {
       const caller = new Caller(socket, peerOf(fdOf(socket))), { uid } = caller.viewer;
-      const answered = this.#slots.callsOf(uid) < OPEN_PER_USER
-        ? this.#slots.run(uid, caller.left, () => this.#answer(caller))
+      const answered = this.#open.callsOf(uid) < OPEN_PER_USER
+        ? this.#open.run(uid, undefined, () => this.#answerInTurn(caller))
         : sendLine(socket, JSON.stringify(BUSY));
       const done = answered.catch((e) => e === caller.left.reason || this.#warn(e)).then(() => {
         this.#calls.delete(socket);
@@ -112,9 +116,20 @@ export class SocketServer implements AsyncDisposable {
     }
   }
 
-  async #answer(caller: Caller): Promise<void> {
+  async #answerInTurn(caller: Caller): Promise<void> {
+    let answered: Promise<void> | undefined;
+    await this.#slots.run(caller.viewer.uid, caller.left, () => {
+      const turn = Promise.withResolvers<void>();
+      answered = this.#answer(caller, turn.resolve).finally(turn.resolve);
+      return Promise.race([turn.promise, answered]);
+    });
+    await answered;
+  }
+
+  async #answer(caller: Caller, endTurn: () => void): Promise<void> {
     try {
       const sent = await caller.receive();
+      if (isQuestion(sent) && JSON.stringify(sent).length <= SMALL_CHARS) endTurn();
       await this.services[isQuestion(sent) ? "questions" : "requests"](caller, sent);
     } catch (thrown) {
       let e = thrown;

@@ -51,14 +51,28 @@ Deno.test("both names take both kinds of call, and a hundred long calls all wait
   assert.deepEqual([...Deno.readDirSync(at.dir)], []);
 });
 
-Deno.test("the socket comes back after its directory was removed", async () => {
+Deno.test("a user's waiting questions hold up none of her requests", async () => {
+  using at = place();
+  const go = Promise.withResolvers<void>(), requests: Answerer = (caller) => caller.send({ ok: 1 });
+  let waiting = 0;
+  const questions: Answerer = (caller) => (waiting++, go.promise.then(() => caller.send({})));
+  await using server = new SocketServer(at.names, { questions, requests, warn: assert.ifError });
+  await server.opened;
+  const asked = Array.from({ length: 40 }, () => firstAnswer(at.names.questions, { kind: "find" }));
+  await until(() => waiting === asked.length, "all questions");
+  assert.deepEqual(await firstAnswer(at.names.requests, { call: "list" }), { ok: 1 });
+  go.resolve();
+  await Promise.all(asked);
+});
+
+Deno.test("the socket comes back after it, its link or its directory was removed", async () => {
   using at = place();
   const answer: Answerer = (caller) => caller.send({ ok: 1 });
   const services = { questions: answer, requests: answer, warn: assert.ifError };
   await using server = new SocketServer(at.names, services, 50);
   await server.opened;
-  for (const _ of [1, 2]) {
-    Deno.removeSync(at.dir, { recursive: true });
+  for (const path of [at.dir, at.names.questions, at.names.requests]) {
+    Deno.removeSync(path, { recursive: true });
     await until(() => existsSync(at.names.questions), "the socket");
     assert.deepEqual(await firstAnswer(at.names.questions, { kind: "" }), { ok: 1 });
   }
