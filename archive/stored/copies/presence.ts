@@ -10,14 +10,14 @@
  *   for a few packs instead.
  */
 
-import { rethrowIfFatal } from "../../base/errors.ts";
+import { DamageError, isTargetFailure, rethrowIfFatal } from "../../base/errors.ts";
 import type { Target } from "../../base/target.ts";
-import { hasObject } from "../catalog/objects.ts";
 import type { Archive } from "../state/home.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { RecordFolders } from "../state/record_folders.ts";
 import { packsInUse } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
+import { checkSize } from "./copy_checks.ts";
 
 /** Listing so many packs costs a bucket ten requests. */
 const MOST_LISTED = 10_000;
@@ -48,18 +48,27 @@ async function inTime<T>(work: Promise<T>, ms: number): Promise<T | typeof LATE>
   return await Promise.race([work, late.promise]).finally(() => clearTimeout(timer));
 }
 
-/** Returns the key of the first recorded copy that is neither `listed` nor on the target, or null. */
-async function firstMissing(
+/**
+ * Describes the first recorded copy that is missing or has a wrong size, or returns null. A listing
+ * gives no sizes, so only the first few of the `listed` copies are asked for.
+ */
+async function firstFault(
   copies: Copies,
   target: Target,
   records: readonly PackRecord[],
   listed: ReadonlySet<string>,
 ): Promise<string | null> {
-  for (const record of records) {
+  for (const [nr, record] of records.entries()) {
     const { key } = copies.on(target.name, record)!;
-    if (listed.has(key) || await hasObject(target, key)) continue;
+    if (listed.has(key) && nr >= FEW_PACKS) continue;
+    const fault = await checkSize(target, key, record.size).catch((e: unknown) => {
+      if (!(e instanceof DamageError) && !isTargetFailure(e, "missing")) throw e;
+      return e instanceof DamageError ? `is damaged: ${e.message}` : "is missing";
+    });
+    if (fault === undefined) continue;
     // The copy may have been drained, reclaimed or replaced since its record was read.
-    if (copies.on(target.name, await copies.records.reread(record.id))?.key === key) return key;
+    if (copies.on(target.name, await copies.records.reread(record.id))?.key !== key) continue;
+    return `${key} ${fault}`;
   }
   return null;
 }
@@ -81,9 +90,9 @@ export async function checkPresence(
     const asked = listed === LATE ? records.slice(0, FEW_PACKS) : records;
     isSample ||= asked.length < records.length;
     const known = new Set(listed === LATE ? [] : listed);
-    const key = await inTime(firstMissing(copies, target, asked, known), stepMs);
-    if (key === LATE) return `target ${target.name}: it does not show its packs in time`;
-    return key && `target ${target.name}: ${key} is missing: run \`scoutfs archive verify\``;
+    const fault = await inTime(firstFault(copies, target, asked, known), stepMs);
+    if (fault === LATE) return `target ${target.name}: it does not show its packs in time`;
+    return fault && `target ${target.name}: ${fault}: run \`scoutfs archive verify\``;
   };
   const targets = archive.targets.values().filter(({ readCost }) => readCost !== "cartridge");
   await Promise.all(targets.map(async (target) => {

@@ -422,6 +422,8 @@ allClear<Case>("the source can go", test, {
       await endsWith(rig, "can go");
       const { objects } = rig.places.b;
       const [oldest, ...others] = objects.keys().filter((key) => key.startsWith("packs/"));
+      objects.set(oldest, new Uint8Array(0));
+      assert.match(`${(await rig.status()).targets[1].problem}`, /is damaged: it has 0 bytes/);
       assert.ok(others.length > 0 && objects.delete(oldest));
       const { needs, targets, reasons } = await rig.status();
       assert.deepEqual([needs, reasons.includes("target_failing")], ["too_few_copies", true]);
