@@ -12,7 +12,7 @@ import { currentStamp } from "../../../archive/stored/state/stamp.ts";
 import { DirectoryTarget } from "../../../archive/stored/targets/directory.ts";
 import { S3Target } from "../../../archive/stored/targets/s3/bucket.ts";
 import { adminTest } from "../../helpers/admin.ts";
-import { FaultyS3, refusal as s3Refusal } from "../../helpers/faulty_s3.ts";
+import { type Call, FaultyS3, refusal as s3Refusal } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { whyNoMounts } from "../../helpers/volume.ts";
 import { rule } from "../model/site.ts";
@@ -114,6 +114,25 @@ Deno.test("a bucket whose uploads hang gets only probes for them, and is still r
   await until(() => server.uploads.size === 0);
   assert.deepEqual([...server.objects.keys()], ["a", "c"]);
 });
+
+const HANGING: Record<string, (call: Call) => boolean> = {
+  "only large bodies do": ({ body }) => body.length > 256 << 10,
+  "no multipart upload can begin": ({ op }) => op === "begin",
+};
+
+for (const [what, hangs] of Object.entries(HANGING)) {
+  Deno.test(`uploads also hang if ${what}`, async () => {
+    await using server = new FaultyS3();
+    using target = bucketAt(server);
+    const back = Promise.withResolvers<void>();
+    server.fault = (call, serve) => hangs(call) ? back.promise.then(serve) : undefined;
+    const stored = target.store("b", sourceOf(new Uint8Array(9 << 20))).catch(() => {});
+    await until(() => target.connection.uploads.refusal());
+    server.fault = () => {};
+    back.resolve();
+    await stored;
+  });
+}
 
 Deno.test("uploads also hang if the server reports each body as overdue", async () => {
   await using server = new FaultyS3();

@@ -2,7 +2,7 @@
  * Knows whether a bucket's uploads and downloads move. A server can answer every small request while
  * all transfers in one direction hang: behind a wrong MTU, behind a proxy that inspects bodies, or
  * with a stuck disk. The connection's own probe cannot see that. So each direction has a `Liveness`,
- * whose probe transfers `PROBE_BYTES`. upload.ts and download.ts run their waits through this file.
+ * whose probe transfers data too. upload.ts and download.ts run their waits through this file.
  *
  * Invariants:
  * - One stuck pack stops the reading of no other object.
@@ -19,7 +19,11 @@ import { slowestMs } from "../../../base/slowest.ts";
 
 export const PACKS = "packs/";
 /** A transfer of this size needs several full packets, even with jumbo frames. */
-export const PROBE_BYTES = 64 << 10;
+const PROBE_BYTES = 64 << 10;
+/** The probe of uploads is as large as the real bodies, up to this size. Proxies pass small ones. */
+const MOST_PROBE_BYTES = 1 << 20;
+/** After an upload has been answered, so many probes are left out. That spares a slow link. */
+const SPARED_PROBES = 2;
 /**
  * Uploads count as hanging after this many deadlines. A part often takes longer than one, and each
  * probe is billed.
@@ -48,10 +52,13 @@ const isBodyMissed = ({ name, $metadata }: S3ServiceException): boolean =>
 
 export class Uploads implements Disposable {
   readonly #liveness: Liveness;
+  #probeBytes = PROBE_BYTES;
+  #spared = 0;
 
   constructor(private readonly bucket: Bucket, deadlineMs: number) {
     this.#liveness = new Liveness({
-      probe: (signal) => bucket.ask((s3) => this.#probe(s3, signal)),
+      probe: async (signal) =>
+        this.#spared-- > 0 || await bucket.ask((s3) => this.#probe(s3, signal)),
       isInKernel: false,
       silenceMs: UPLOAD_DEADLINES * deadlineMs,
     });
@@ -59,7 +66,8 @@ export class Uploads implements Disposable {
 
   async #probe(s3: S3, abortSignal: AbortSignal): Promise<void> {
     const { encryption: ServerSideEncryption, kms_key: SSEKMSKeyId } = this.bucket.settings;
-    const object = this.bucket.object(`${PACKS}probe-upload`), Body = new Uint8Array(PROBE_BYTES);
+    const object = this.bucket.object(`${PACKS}probe-upload`),
+      Body = new Uint8Array(this.#probeBytes);
     const { UploadId } = await s3
       .createMultipartUpload({ ...object, ServerSideEncryption, SSEKMSKeyId }, { abortSignal });
     // AWS requires Content-MD5 in a bucket that locks each new object.
@@ -83,14 +91,18 @@ export class Uploads implements Disposable {
     return this.#liveness.refusal() && hanging(this.bucket, "uploads");
   }
 
-  /** Runs a request that carries `bytes` of an object. Aborts `giveUp` if all uploads hang. */
+  /** Runs a write that carries `bytes` of an object, or none. Aborts `giveUp` if all uploads hang. */
   send<T>(bytes: number, request: (giveUp: AbortSignal) => Promise<T>): Promise<T> {
     const ending = new AbortController();
+    this.#probeBytes = Math.max(this.#probeBytes, Math.min(bytes, MOST_PROBE_BYTES));
     return this.#liveness.call(() => request(ending.signal), {
       deadlineMs: Infinity,
       graceMs: slowestMs(bytes),
       abort: (reason) => ending.abort(reason),
-      isFromServer: () => bytes >= PROBE_BYTES,
+      isFromServer: () => {
+        if (bytes >= this.#probeBytes) this.#spared = SPARED_PROBES;
+        return bytes >= this.#probeBytes;
+      },
     });
   }
 

@@ -176,7 +176,9 @@ export class Upload {
     // If-None-Match on multipart uploads.
     const head = await connection.head(key, PATIENT);
     if (head !== null) return this.#requireOwn(head);
-    const { UploadId } = await this.#write((s3) => s3.createMultipartUpload(this.#properties()));
+    const { UploadId } = await this.#write((s3) =>
+      connection.uploads.send(0, () => s3.createMultipartUpload(this.#properties()))
+    );
     const upload = { ...connection.object(key), UploadId };
     try {
       const Parts = (await this.#eachPart(upload)).map((ETag, i) => ({ ETag, PartNumber: i + 1 }));
