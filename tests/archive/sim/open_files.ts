@@ -42,6 +42,8 @@ export class OpenFiles {
   #edited: OpenFile | null = null;
   /** In half of the lives. It meets a fault first, and would hide what that does to the others. */
   readonly #hasEditor: boolean;
+  /** Before `start`, no program would close a file that the editor has opened. */
+  #isStarted = false;
 
   constructor(private readonly life: Surroundings) {
     this.#hasEditor = life.site.random.oneIn(2);
@@ -49,6 +51,7 @@ export class OpenFiles {
 
   /** The programs, which end with the life. */
   start(): Promise<void>[] {
+    this.#isStarted = true;
     const writers = [(file: OpenFile) => this.#log(file), (file: OpenFile) => this.#compute(file)];
     return [...writers.map((program) => this.#repeat(program)), this.#edit()];
   }
@@ -56,9 +59,8 @@ export class OpenFiles {
   /** Call it before each step of an agent. The open comes after all that the agent has checked. */
   beforeStep(what: string): void {
     const { disk, random } = this.life.site;
-    if (what !== "release" || !this.#hasEditor || this.#edited !== null || !random.oneIn(20)) {
-      return;
-    }
+    const isIdle = this.#isStarted && this.#hasEditor && this.#edited === null;
+    if (what !== "release" || !isIdle || !random.oneIn(20)) return;
     const open = disk.openForWriting, node = this.life.someNode();
     const [oldest] = [...disk.nodes.values()]
       .filter((file) => RELEASABLE.has(file) && offlineBlocks(file) === 0 && !open.has(file.ino))
