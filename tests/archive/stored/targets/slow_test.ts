@@ -23,7 +23,7 @@ import { type Call, FaultyS3, refusal } from "../../../helpers/faulty_s3.ts";
 import { Installation, system } from "../../../helpers/installation.ts";
 import { testUnless } from "../../../helpers/needs.ts";
 import { startS3, whyNoServer } from "../../../helpers/s3_servers.ts";
-import { whyNoMounts } from "../../../helpers/volume.ts";
+import { until, whyNoMounts } from "../../../helpers/volume.ts";
 import { assertReads, keysOf, LARGE, SMALL } from "./suite.ts";
 
 const MINUTE_MS = 60_000;
@@ -100,7 +100,9 @@ benchTest("long work of a server that answers other requests is waited for", asy
     );
   });
   await target.store("b", bytes);
-  assert.deepEqual([b.count("begin"), b.count("complete")], [2, 2]);
+  // A probe of the uploads begins one too, and aborts it.
+  await until(() => b.server.uploads.size === 0, "the probes' end");
+  assert.deepEqual([b.count("begin") - b.count("abort"), b.count("complete")], [2, 2]);
   b.answerAfterLooks("PUT", 2);
   await target.store("c", sourceOf(SMALL));
   b.server.pageKeys = 10;
