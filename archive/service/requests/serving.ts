@@ -229,6 +229,9 @@ export class Serving {
     tally.needsCheck ||= unheld.some(({ offlineBlocks }) => offlineBlocks === 0);
 
     const isLate = owner === undefined && agent.clock.now() >= head.createdAt + MOST_STAGING_MS;
+    // A request without a time to keep has no share of the device (limits.ts). So it must not hold
+    // the files that have arrived for the days in which the agents wait for another.
+    const letsGo = owner === undefined && head.keepMs === 0 && this.#progress.obstacle !== null;
     const offline: (StageListEntry | PositionedFile)[] = [], newNotes = new Map<number, Note>();
     entries.forEach((entry, i) => {
       if (!isNaN(places[i])) {
@@ -244,7 +247,8 @@ export class Serving {
         newNotes.set(i, noteOfLost(file, entry.wasOnline));
         if (file.errno !== ENOENT) this.#tellOf(entry, newNotes.get(i)!);
       } else if (file.info.offlineBlocks === 0) {
-        tally.addOnline(entry.bytes);
+        if (letsGo) newNotes.set(i, { state: "online", reason: null });
+        else tally.addOnline(entry.bytes);
         if (isFirst || this.#waiting.has(entry.ino)) tell(outcome(file, "already"));
         this.#waiting.delete(entry.ino);
       } else if (isLate) newNotes.set(i, noteOfLate(this.#progress.obstacle));

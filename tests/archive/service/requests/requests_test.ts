@@ -465,3 +465,16 @@ Deno.test("progress costs the same calls for any number of files, and has an est
   }
   assert.deepEqual(costs, [3, 3]);
 });
+
+Deno.test("what root's `stage` leaves to the agent holds no file while it waits for a target", async () => {
+  const rig = await Rig.make(["a", "b"], { rules: [rule("far", ["b"]), rule("", ["a"])] });
+  const [near, far] = ["near", "far"].map((path) => rig.file(path, SIZE));
+  await rig.release({ wait: true });
+  rig.places.b.fault = "away";
+  assert.match(await rig.stage(), /far later.*near done/s);
+  await rig.once();
+  assert.equal(await rig.release({}, [near.ino]), "near done");
+  rig.places.b.fault = null;
+  await rig.once();
+  assert.deepEqual([near.isOffline(), far.isOffline()], [true, false]);
+});
