@@ -19,8 +19,11 @@ unpack() {
   rm -r "$new/apt"
   mv "$new" "$root"
 }
-mkdir -p "$cache"
-{ flock 4; [ -d "$root" ] || unpack; } 4>"$cache/ceph.lock"
+# A guest of tests/kernels cannot write to the cache, so its host has unpacked the packages.
+if [ ! -d "$root" ]; then
+  mkdir -p "$cache"
+  { flock 4; [ -d "$root" ] || unpack; } 4>"$cache/ceph.lock"
+fi
 
 lib=lib/$(uname -m)-linux-gnu
 export PATH=$PATH:$root/usr/bin CEPH_CONF=$PWD/ceph.conf

@@ -33,6 +33,9 @@ const usesMount = (file: string): boolean =>
   isIn(MOUNTING, file) ||
   isIn(ARCHIVE, file) && DECLARES_MOUNT.test(Deno.readTextFileSync(root + file));
 
+export const needsRadosgw = (file: string): boolean =>
+  Deno.readTextFileSync(root + file).includes("startRadosgw(");
+
 export const isCore = (file: string): boolean => isIn(CORE, file);
 
 /** The core comes first and the archive last, so that an interrupted run has told the most. */

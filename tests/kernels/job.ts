@@ -85,6 +85,8 @@ function jobScript({ machine, script, cwd }: Job): string {
     PATH: `/guest/bin:/usr/sbin:/usr/bin:${Deno.env.get("PATH")}`,
     DENO_DIR: "/guest/deno",
     DENO_NO_UPDATE_CHECK: "1",
+    // The host's home is read-only, and Chromium does not start without a place for its settings.
+    XDG_CONFIG_HOME: "/var/tmp/config",
     ...machine.prefaults ? { LD_PRELOAD: "/guest/prefault.so" } : {},
   };
   return `${exportsOf(env)}cd ${quoted(cwd)} || exit\n${script}\n`;

@@ -6,10 +6,11 @@
  */
 
 import { writeFileSync } from "node:fs";
+import { startRadosgw } from "../helpers/radosgw.ts";
 import { interruption } from "../runner/progress.ts";
 import { ensurePackages, FIRST_PACKAGES, TEST_PACKAGES } from "../setup.ts";
 import { isKernelVersion, KERNEL_VERSIONS } from "./debian.ts";
-import { isCore, kernelTestFiles, machineFor } from "./files.ts";
+import { isCore, kernelTestFiles, machineFor, needsRadosgw } from "./files.ts";
 import { runInGuest } from "./job.ts";
 import { EMULATED, USER_MODE } from "./machines.ts";
 import { runSuite } from "./suite.ts";
@@ -55,6 +56,8 @@ async function runTests(args: readonly string[]): Promise<number> {
     ...files.flatMap((file) => kernels.flatMap((version) => choose(file, version).packages)),
     ...wantsCore ? FIRST_PACKAGES : TEST_PACKAGES,
   ]);
+  // A guest cannot download, so let the host fetch the S3 server by starting it once.
+  if (files.some(needsRadosgw)) await (await startRadosgw())[Symbol.asyncDispose]();
   return await runSuite(kernels, files, choose, interruption()) ? 0 : 1;
 }
 
