@@ -88,6 +88,8 @@ type CountRoom = (enough: number) => Promise<number>;
  */
 class DeviceRoom {
   #unstagedBytes = 0;
+  /** The part of `#unstagedBytes` of each request that has met an obstacle. */
+  readonly #stalled: number[] = [];
   #countedBytes = 0;
   #isAllCounted = false;
 
@@ -106,11 +108,14 @@ class DeviceRoom {
       this.#countedBytes = await this.count(2 * needed);
       this.#isAllCounted = this.#countedBytes < 2 * needed;
     }
-    return needed <= this.#countedBytes;
+    // Keep no room for a stalled request that would not fit even alone. It would block all others.
+    const hopeless = this.#stalled.filter((one) => one > this.#countedBytes);
+    return hopeless.reduce((rest, one) => rest - one, needed) <= this.#countedBytes;
   }
 
-  take(bytes: number): void {
+  take(bytes: number, isStalled = false): void {
     this.#unstagedBytes += bytes;
+    if (isStalled) this.#stalled.push(bytes);
   }
 }
 
@@ -187,7 +192,8 @@ export async function admitRequests(
 
   const device = new DeviceRoom(countRoom);
   for (const [{ progress }, [, bytes]] of held) {
-    if (!progress?.completedAt) device.take(Math.max(0, bytes - (progress?.online.bytes ?? 0)));
+    if (progress?.completedAt) continue;
+    device.take(Math.max(0, bytes - (progress?.online.bytes ?? 0)), Boolean(progress?.obstacle));
   }
 
   const waiting = new Set<number>();

@@ -478,3 +478,16 @@ Deno.test("what root's `stage` leaves to the agent holds no file while it waits 
   await rig.once();
   assert.deepEqual([near.isOffline(), far.isOffline()], [true, false]);
 });
+
+Deno.test("a request that cannot fit beside the kept files keeps no small one queued", async () => {
+  const { rig, user } = await released(["large"]), small = rig.file("small", BLOCK);
+  await rig.release({ wait: true });
+  rig.set({ rules: [rule("scratch", []), rule("", ["a"])] });
+  rig.file("scratch", 32 * BLOCK);
+  rig.disk.capacity = 40 * BLOCK;
+  await user.ask(["large"]);
+  await rig.once();
+  const id = await user.ask(["small"]);
+  await rig.once();
+  assert.deepEqual([(await user.status(id)).state, small.isOffline()], ["done", false]);
+});
