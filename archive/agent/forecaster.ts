@@ -157,7 +157,7 @@ export class Forecaster {
     const backlogSeq = async () => old?.backlog?.seq ?? await volume.committedSeq();
     const hasGained = await blocked.follow(reports, { room, slowBelow }, backlogSeq);
     const backlog = agent.progress.backlog = blocked.backlog;
-    agent.progress.noteWriters(blocked.isOn);
+    agent.progress.noteWaits(blocked.isOn || this.pressure.lacksStagingRoom);
     const hasProgress = isCopying || hasGained || (hasFreed && backlog === null);
     // A search that finds nothing ends the count only with the wait that it belongs to. A mount
     // ignores a lone refusal, so searches with changing results would keep that writer waiting.

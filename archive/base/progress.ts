@@ -17,9 +17,9 @@ export interface CopiedFile {
 }
 
 /**
- * While writers are blocked, reading a file counts as a step toward room only
- * until it has been read so many times over. A copy that is given up again and again, because the
- * file changes or the spool fails, would otherwise keep the writers waiting for ever.
+ * While programs wait for space, work on a file counts as a step toward room only until the file has
+ * been read so many times over. A copy, repair or check that is given up again and again would
+ * otherwise keep them waiting for ever.
  */
 const MOST_READINGS = 3;
 /** The most files whose readings are remembered. */
@@ -88,7 +88,12 @@ export class AgentProgress {
   hasRequests = false;
   readonly outages = new Outages();
   /**
-   * How many times over each inode was read since writers became blocked. Null while they are not.
+   * For each file whose check before a release has failed: the copy that could not be read. The next
+   * check begins with that copy, instead of reading the healthy ones again.
+   */
+  readonly failedChecks = new Map<number, { readonly target: string; readonly member: string }>();
+  /**
+   * How many times over each inode was read since programs began to wait. Null while none does.
    */
   #readings: Map<number, number> | null = null;
 
@@ -99,8 +104,11 @@ export class AgentProgress {
     return changes !== null && changes === this.changes;
   }
 
-  /** `share` is the fraction of the file that this step has read for a copy. */
-  noteWorkOn({ ino, dataSeq, freeableBytes }: CopiedFile, share = 0): void {
+  /**
+   * `share` is the fraction of the file that this step has read. Work that can be repeated must add
+   * a share in each try, since nothing else limits its steps.
+   */
+  noteWorkOn({ ino, dataSeq, freeableBytes }: CopiedFile, share: number): void {
     const { backlog } = this;
     const brings = backlog === null ||
       !this.openForWriting.has(ino) &&
@@ -122,15 +130,16 @@ export class AgentProgress {
     return () => {
       if (Math.abs(clock.now() - notedAt) < STEP_MS) return;
       notedAt = clock.now();
-      for (const file of newestFirst) this.noteWorkOn(file);
+      for (const file of newestFirst) this.noteWorkOn(file, 0);
     };
   }
 
-  noteWriters(areBlocked: boolean): void {
-    this.#readings = areBlocked ? this.#readings ?? new Map() : null;
+  /** Notes whether writers are blocked, or a file cannot be staged for lack of space. */
+  noteWaits(areWaiting: boolean): void {
+    this.#readings = areWaiting ? this.#readings ?? new Map() : null;
   }
 
-  /** Returns how many times over the inode has been read, or 0 if no writer is blocked. */
+  /** Returns how many times over the inode has been read, or 0 if no program waits. */
   #addReading(ino: number, share: number): number {
     if (this.#readings === null) return 0;
     if (this.#readings.size > MOST_FILES) this.#readings.clear();

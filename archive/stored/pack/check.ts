@@ -57,7 +57,7 @@ export async function checkPack(
   hashers = inThisThread,
 ): Promise<Uint8Array> {
   const iterator = chunks[Symbol.asyncIterator](),
-    next = () => iterator.next().finally(pack.onChunk);
+    next = () => iterator.next().then((one) => (pack.onChunk?.(), one));
   const bytes = new Bytes({ next });
   try {
     const seal = createHash("sha256"), seen: MemberDigest[] = [];

@@ -72,7 +72,7 @@ export interface SealedPack extends ByteSource, ExpectedPack {
 
 /** Returns the pack, which now calls `onChunk` whenever a part of it is sent or read back. */
 export const watched = (pack: SealedPack, onChunk: () => void): SealedPack => (
-  { ...pack, onChunk, read: (into, at) => pack.read(into, at).finally(onChunk) }
+  { ...pack, onChunk, read: (into, at) => pack.read(into, at).then(onChunk) }
 );
 
 export class PackWriter implements Disposable, AsyncDisposable {

@@ -71,7 +71,9 @@ export class Mover {
     const { agent } = this, { files } = await survey(agent, inodesOf(job));
     const { forecast } = await readSpaceState(agent);
     agent.progress.backlog = forecast?.backlog ?? null;
-    agent.progress.noteWriters(forecast?.needs !== undefined);
+    agent.progress.noteWaits(
+      forecast?.needs !== undefined || agent.staging.lacksRoomAt(agent.clock.now()),
+    );
     const isHere = (name: string) => !(agent.targets.get(name) instanceof ElsewhereTarget);
     const ours = files.filter((file) =>
       file.info.dataSeq <= job.seq && file.info.offlineBlocks === 0 &&

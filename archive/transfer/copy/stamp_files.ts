@@ -108,7 +108,7 @@ export async function stampFiles(
         ino: outcome.ino,
         dataSeq,
         freeableBytes: lastUse === null ? 0 : size,
-      });
+      }, 0);
       monitor.done.copied.files++;
       monitor.stampedBytes += storedBytes;
       options.tell(outcome);

@@ -26,6 +26,10 @@ import { readPieceBack } from "../read/piece.ts";
 
 /** The attribute that names the version whose shared pieces have been read back. */
 const READ_BACK = `${LOCAL_PREFIX}shared`;
+/** The most files whose failed check is remembered. */
+const MOST_FAILED = 100_000;
+
+const keyOf = ({ pack, at }: Piece): string => `${pack} ${at}`;
 
 /**
  * Returns the whole stored pieces (tar members) that `slices` are parts of, without duplicates and
@@ -33,7 +37,7 @@ const READ_BACK = `${LOCAL_PREFIX}shared`;
  * treat a piece with any damage as bad.
  */
 function membersOf(slices: readonly Piece[]): Piece[] {
-  const members = new Map(slices.map(memberOf).map((one) => [`${one.pack} ${one.at}`, one]));
+  const members = new Map(slices.map(memberOf).map((one) => [keyOf(one), one]));
   return [...members.values()].sort((a, b) => a.pack.localeCompare(b.pack) || a.at - b.at);
 }
 
@@ -70,18 +74,32 @@ export class Proofs {
     const { agent, copies } = this, shared = stamp!.pieces.filter(({ within }) => within);
     const version = `${stamp!.dataSeq} ${stamp!.dataVersion}`;
     if (shared.length === 0 || info.xattrs.get(READ_BACK) === version) return null;
-    const onData = () => {
-      agent.signal.throwIfAborted();
-      agent.progress.noteWorkOn({ ino: info.ino, dataSeq: info.dataSeq, freeableBytes: info.size });
-    };
     const targets = rule!.copies.map((name) => agent.targets.get(name)!);
+    const { ino, dataSeq, size } = info, members = membersOf(shared);
+    const allBytes = targets.length * members.reduce((sum, { length }) => sum + length, 0);
+    const onData = (length: number) => {
+      agent.signal.throwIfAborted();
+      // A whole check counts as half a reading, since it follows a copy that may have read twice.
+      agent.progress.noteWorkOn({ ino, dataSeq, freeableBytes: size }, length / allBytes / 2);
+    };
+    const { failedChecks } = agent.progress, failed = failedChecks.get(ino);
+    failedChecks.delete(ino);
+    const noteFailed = (doubt: Doubt, piece: Piece): Doubt => {
+      if (failedChecks.size >= MOST_FAILED) failedChecks.clear();
+      failedChecks.set(ino, { target: doubt.target, member: keyOf(piece) });
+      return doubt;
+    };
+    members.sort((a, b) =>
+      Number(keyOf(b) === failed?.member) - Number(keyOf(a) === failed?.member)
+    );
+    targets.sort((a, b) => Number(b.name === failed?.target) - Number(a.name === failed?.target));
     // Skip tapes for a partly offline file. Its online data came from the copies, and its reader
     // must not wait for a cartridge.
     const tapes = targets.filter(({ readCost }) =>
       readCost === "cartridge" && info.offlineBlocks === 0
     );
     let areAllRead = true;
-    for (const piece of membersOf(shared)) {
+    for (const piece of members) {
       const record = (await copies.records.get(piece.pack))!;
       let wasRead = false, doubt: Doubt | null = null;
       const read = async (copy: CopyLocation) => {
@@ -97,14 +115,14 @@ export class Proofs {
       for (const { name } of targets.filter(isAtHand)) {
         doubt ??= await this.#check(name, record, readUnlessCold);
       }
-      if (doubt !== null) return doubt;
+      if (doubt !== null) return noteFailed(doubt, piece);
       // If no copy was read yet, try the tapes one after another, since a cartridge may be outside
       // its library.
       for (const { name } of tapes) {
         if (!wasRead) doubt = await this.#check(name, record, read);
         if (doubt !== null && !copies.isVerified(name, await copies.records.get(piece.pack))) break;
       }
-      if (doubt !== null) return doubt;
+      if (doubt !== null) return noteFailed(doubt, piece);
       // If the piece has only cold copies, count it as read, because no later release would read
       // those copies either.
       areAllRead &&= wasRead || targets.every(({ readCost }) => readCost !== "cartridge");

@@ -92,6 +92,7 @@ export class RoomWait {
    */
   async #isCopying(agent: Agent): Promise<boolean> {
     const seq = this.#seq ??= await agent.volume.committedSeq(), before = this.#steps;
+    agent.progress.noteWaits(true);
     // Add this process's own counters, since a lone agent does not keep its roster entry current.
     const roster = await readRoster(agent), agents = [...roster, ["", agent.progress] as const];
     this.#steps = new Map(agents.map(([id, { stepsTowardRoom = 0 }]) => [id, stepsTowardRoom]));

@@ -217,11 +217,15 @@ export class PackRepair {
     const isKeeper = progress.lastPassAt !== undefined;
     for await (const sample of isKeeper ? dependentsOf(agent, record.id) : []) {
       const files = sample.filter(isForReleasing);
-      // Count the repair as a reading of the files, so that one that keeps failing stops counting.
-      for (const file of files) {
-        progress.noteWorkOn(asCopied(file), Math.min(1, record.size / file.info.size) / 2);
-      }
-      return progress.stepsOn(files.map(asCopied), agent.clock);
+      const steps = progress.stepsOn(files.map(asCopied), agent.clock);
+      return () => {
+        // The first chunk counts as a reading of the files, so that a repair which keeps failing
+        // stops counting.
+        for (const file of files.splice(0)) {
+          progress.noteWorkOn(asCopied(file), Math.min(1, record.size / file.info.size) / 2);
+        }
+        steps();
+      };
     }
     return () => {};
   }

@@ -328,3 +328,33 @@ appendTest("a truncation right after one that got ENOSPC gets its own answer", a
   assert.equal(await waitToChange(rig, table, { truncatesTo: HALF - 2 * FILE }), ENOSPC);
   assert.equal(await waitToChange(rig, table, { truncatesTo: 0.24 * DEVICE }), 0);
 });
+
+const TWO_COPIES = { rules: [rule("", ["a", "b"])] };
+
+appendTest("a repair that cannot fetch its pack is no progress", async ({ crowd, rig, append }) => {
+  rig.places.b.fault = "away";
+  rig.file("blocker", 0.6 * DEVICE);
+  const appended = append(10 * WAIT_MS);
+  await crowd.until(() => crowd.monitor.done.copied.files > 0);
+  for (const key of rig.places.a.packs()) rig.places.a.aged.add(key);
+  rig.places.b.fault = null;
+  assert.equal((await appended).errno, ENOSPC);
+}, { policy: TWO_COPIES });
+
+appendTest(
+  "a check before a release that keeps failing is no progress, and is not repeated whole",
+  async (t) => {
+    const { rig } = t, { ino } = rig.file("blocker", 0.6 * DEVICE);
+    rig.set({ copyRate: Infinity });
+    await rig.copy();
+    rig.disk.write(ino, 0, rig.bytes(1));
+    await rig.copy();
+    rig.places.b.lacksKey = true;
+    let reads = 0;
+    rig.step = (what) => void (reads += Number(/a.*read packs/.test(what)));
+    assert.equal((await t.append(10 * WAIT_MS)).errno, ENOSPC);
+    await assert.rejects(t.crowd.save(undefined, HALF), { errno: ENOSPC });
+    assert.ok(reads > 0 && reads < 60, `${reads} reads`);
+  },
+  { policy: TWO_COPIES },
+);

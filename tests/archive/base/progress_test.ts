@@ -13,7 +13,7 @@ Deno.test("reading one file over and over is no step toward room while writers a
     return progress.stepsTowardRoom - before;
   };
   assert.equal(stepsOfReadings(1, 5), 20);
-  progress.noteWriters(true);
+  progress.noteWaits(true);
   assert.deepEqual([stepsOfReadings(1, 5), stepsOfReadings(1, 1), stepsOfReadings(2, 1)], [
     12,
     0,
@@ -21,6 +21,6 @@ Deno.test("reading one file over and over is no step toward room while writers a
   ]);
   progress.releasedBytes += 1000;
   assert.equal(stepsOfReadings(1, 1), 0, "another user's small file was released");
-  progress.noteWriters(false);
+  progress.noteWaits(false);
   assert.equal(stepsOfReadings(1, 1), 4);
 });
