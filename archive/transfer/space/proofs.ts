@@ -20,6 +20,7 @@ import { PackReader } from "../../stored/copies/pack_reader.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
+import type { Stamp } from "../../stored/state/stamp.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
 import { ENOSPC } from "../../../format/errno.ts";
 import { readPieceBack } from "../read/piece.ts";
@@ -40,6 +41,14 @@ function membersOf(slices: readonly Piece[]): Piece[] {
   const members = new Map(slices.map(memberOf).map((one) => [keyOf(one), one]));
   return [...members.values()].sort((a, b) => a.pack.localeCompare(b.pack) || a.at - b.at);
 }
+
+const versionOf = ({ dataSeq, dataVersion }: Stamp): string => `${dataSeq} ${dataVersion}`;
+
+/** Returns the stored pieces that the file's release has yet to read back. */
+export const unreadShared = ({ info, stamp }: SurveyedFile): Piece[] =>
+  stamp === null || info.xattrs.get(READ_BACK) === versionOf(stamp)
+    ? []
+    : membersOf(stamp.pieces.filter(({ within }) => within));
 
 /** A copy that could not be confirmed. */
 export interface Doubt {
@@ -70,12 +79,11 @@ export class Proofs {
   }
 
   /** Reads the data that the file shares with earlier versions, unless that was done before. */
-  async readShared({ info, stamp, rule }: SurveyedFile): Promise<Doubt | null> {
-    const { agent, copies } = this, shared = stamp!.pieces.filter(({ within }) => within);
-    const version = `${stamp!.dataSeq} ${stamp!.dataVersion}`;
-    if (shared.length === 0 || info.xattrs.get(READ_BACK) === version) return null;
+  async readShared(file: SurveyedFile): Promise<Doubt | null> {
+    const { agent, copies } = this, { info, stamp, rule } = file, members = unreadShared(file);
+    if (members.length === 0) return null;
     const targets = rule!.copies.map((name) => agent.targets.get(name)!);
-    const { ino, dataSeq, size } = info, members = membersOf(shared);
+    const { ino, dataSeq, size } = info;
     const allBytes = targets.length * members.reduce((sum, { length }) => sum + length, 0);
     const onData = (length: number) => {
       agent.signal.throwIfAborted();
@@ -128,7 +136,7 @@ export class Proofs {
       areAllRead &&= wasRead || targets.every(({ readCost }) => readCost !== "cartridge");
     }
     if (!areAllRead) return null;
-    await changeAll(agent.volume, [{ ino: info.ino, set: [[READ_BACK, version]] }])
+    await changeAll(agent.volume, [{ ino: info.ino, set: [[READ_BACK, versionOf(stamp!)]] }])
       .catch(nullFor(ENOSPC));
     return null;
   }

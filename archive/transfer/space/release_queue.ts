@@ -21,6 +21,7 @@ import { originNames } from "../../stored/state/origin.ts";
 import { heldEntries } from "../../stored/state/pins.ts";
 import { FOREVER, HELD, RELEASABLE, START, TO_COPY } from "../../stored/state/queues.ts";
 import { isForReleasing, ReleaseCheck } from "./obstacle.ts";
+import { unreadShared } from "./proofs.ts";
 import { releaseForSpace } from "./release.ts";
 
 /**
@@ -171,6 +172,7 @@ export async function releaseOldest(
   bytes: number,
   until: number,
   isOver = () => false,
+  isWanted = (_: SurveyedFile) => true,
 ): Promise<number> {
   let freed = 0;
   for (const part of partsOfQueue(first, until)) {
@@ -181,7 +183,7 @@ export async function releaseOldest(
       // query the targets.
       const wanted = wasVain ? Infinity : bytes - freed;
       const { check, files, next } = await tidy(renewedAgent(first), entries, wanted);
-      const gained = await releaseForSpace(check, files, bytes - freed);
+      const gained = await releaseForSpace(check, files.filter(isWanted), bytes - freed);
       freed += gained;
       wasVain = gained === 0;
       if (wasVain && next.seq <= first.clock.now()) noteBlocked(check.agent, files, next.seq);
@@ -189,4 +191,19 @@ export async function releaseOldest(
     }
   }
   return freed;
+}
+
+/**
+ * Like `releaseOldest` on the whole queue, for a program that waits. A changed file comes last if
+ * much of it must be read back first (proofs.ts), since that can take hours.
+ */
+export async function releaseSoon(agent: Agent, bytes: number): Promise<void> {
+  let hasSkipped = false;
+  const isQuick = (file: SurveyedFile) => {
+    const unread = unreadShared(file).reduce((sum, { length }) => sum + length, 0);
+    hasSkipped ||= unread > agent.policy.chunkBytes;
+    return unread <= agent.policy.chunkBytes;
+  };
+  const freed = await releaseOldest(agent, bytes, FOREVER, undefined, isQuick);
+  if (hasSkipped) await releaseOldest(agent, bytes - freed, FOREVER);
 }

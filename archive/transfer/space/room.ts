@@ -17,11 +17,10 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { restAfter, SHARE } from "../../base/pauses.ts";
 import type { Agent } from "../../agent.ts";
 import { describeReadable } from "../../stored/state/inodes.ts";
-import { FOREVER } from "../../stored/state/queues.ts";
 import { outlookFor, type StagingNeed } from "./outlook.ts";
 import { type Prospect, prospectOf } from "./prospect.ts";
 import { onlyFree, releasableBytes } from "./supply.ts";
-import { releaseOldest } from "./release_queue.ts";
+import { releaseSoon } from "./release_queue.ts";
 import { stagingReserve, writersRoom } from "./watermarks.ts";
 import type { SpaceClaim } from "../../base/space_claims.ts";
 import { freshReports, readSpaceState } from "../../stored/state/space.ts";
@@ -158,7 +157,7 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<n
     return fitting;
   }
   if (bytes + kept > free) {
-    await releaseOldest(agent, bytes + kept + spareOf(total) - free, FOREVER);
+    await releaseSoon(agent, bytes + kept + spareOf(total) - free);
     ({ free } = await freeSpace(agent));
   }
   // Set less space aside for writers if less is free than expected, since they may have used some
@@ -300,5 +299,5 @@ export const spareRoomFor = (agent: Agent, ino: number | null, bytes: number): R
  */
 export async function makeRoomAgain(agent: Agent, bytes: number): Promise<void> {
   const { total, free } = await agent.volume.dataSpace();
-  await releaseOldest(agent, bytes + spareOf(total) - free, FOREVER);
+  await releaseSoon(agent, bytes + spareOf(total) - free);
 }

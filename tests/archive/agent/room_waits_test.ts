@@ -358,3 +358,18 @@ appendTest(
   },
   { policy: TWO_COPIES },
 );
+
+Deno.test("a reader makes room with other files before one that must be read back", async () => {
+  const rig = await Rig.make(["a"], { chunkBytes: FILE }), wanted = rig.file("wanted", DEVICE / 8);
+  await rig.release({ wait: true });
+  const changed = rig.file("changed", DEVICE / 4);
+  await rig.copy();
+  rig.disk.write(changed.ino, 0, rig.bytes(1));
+  await rig.copy();
+  rig.now += 1000;
+  const plain = rig.file("plain", 0.7 * DEVICE);
+  await rig.copy();
+  rig.disk.capacity = DEVICE;
+  await rig.whileServing(async () => assert.equal(await readAll(rig, wanted), 0));
+  assert.deepEqual([changed.isOffline(), plain.isOffline()], [false, true]);
+});
