@@ -48,8 +48,8 @@ export class QueueTurn {
   readonly check = async (): Promise<boolean> => {
     const { agent, agent: { clock, policy } } = this;
     const ms = Math.abs(clock.now() - this.#began);
-    if (this.isOver ||= isOutdated(agent)) return true;
-    if (ms < SHORT_TURN_MS) return false;
+    this.isOver ||= isOutdated(agent);
+    if (this.isOver || ms < SHORT_TURN_MS) return this.isOver;
     return this.isOver = this.isLimited && ms >= Math.max(policy.settleMs, LEAST_TURN_MS) ||
       await this.isSpaceAwaited();
   };
