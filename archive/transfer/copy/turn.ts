@@ -34,6 +34,7 @@ export class QueueTurn {
   /** Whether `check` has ended the turn. */
   isOver = false;
   readonly #began: number;
+  readonly #readBytes: number;
 
   /** Without `isLimited`, only programs that wait for space end the turn. */
   constructor(
@@ -41,15 +42,18 @@ export class QueueTurn {
     private readonly isSpaceAwaited: IsSpaceAwaited,
     private readonly isLimited = true,
   ) {
+    this.#readBytes = agent.progress.readBytes;
     this.#began = agent.clock.now();
   }
 
   /** Returns whether the turn is over. Call it before each file. */
   readonly check = async (): Promise<boolean> => {
-    const { agent, agent: { clock, policy } } = this;
+    const { agent, agent: { clock, policy, progress } } = this;
     const ms = Math.abs(clock.now() - this.#began);
     this.isOver ||= isOutdated(agent);
-    if (this.isOver || ms < SHORT_TURN_MS) return this.isOver;
+    // Allow more time for reaching the first file, or a slow volume would copy none in any turn.
+    const leastMs = progress.readBytes > this.#readBytes ? SHORT_TURN_MS : LEAST_TURN_MS;
+    if (this.isOver || ms < leastMs) return this.isOver;
     return this.isOver = this.isLimited && ms >= Math.max(policy.settleMs, LEAST_TURN_MS) ||
       await this.isSpaceAwaited();
   };

@@ -109,6 +109,16 @@ Deno.test("an import's turn ends early when a program waits for space", async ()
   assert.ok(originsOn(rig).length > 0 && originsOn(rig).length < 12);
 });
 
+Deno.test("a turn copies a file although reaching it takes longer than a short turn", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir src; echo text >src/f");
+  await rig.import();
+  const pressure = { isHigh: true, isUrgent: true, hasWriters: true, lacksStagingRoom: false };
+  rig.step = (what) => void (rig.now += what === "committedSeq" ? 15_000 : 0);
+  await copyPass(agentOf(await rig.archive()), { settleMs: 0, retriesAll: false, pressure });
+  assert.deepEqual(originsOn(rig), []);
+});
+
 Deno.test("imported files that have failed once take turns with users' files too", async () => {
   using rig = await ImportRig.begin();
   rig.sh("mkdir -p src/d; for i in $(seq 12); do head -c 300000 /dev/urandom >src/d/$i; done");
