@@ -47,10 +47,6 @@ export const isFresh = ({ clock }: Archive, { at }: WriterReport): boolean =>
 export const freshReports = (archive: Archive, { reports }: SpaceState): WriterReport[] =>
   [...reports.values()].filter((report) => isFresh(archive, report));
 
-/** Whether any mount is holding its writers back for lack of space. */
-export const areWritersHeld = async (archive: Archive): Promise<boolean> =>
-  freshReports(archive, await readSpaceState(archive)).length > 0;
-
 /**
  * Returns the files that mounts report as still being written while space is short. Such a file can
  * seem idle while its writer waits, but copying or releasing it gains nothing.

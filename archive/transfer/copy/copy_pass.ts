@@ -19,7 +19,6 @@ import type { Archive } from "../../stored/state/home.ts";
 import { changeAll, millisecondsOf } from "../../stored/state/inodes.ts";
 import { awaitsItsImport } from "../../stored/state/origin.ts";
 import { FOREVER, isBefore, TO_COPY } from "../../stored/state/queues.ts";
-import { areWritersHeld } from "../../stored/state/space.ts";
 import { lastLook, noteChanges, oldestNote } from "./ages.ts";
 import { copyChanging } from "./changing.ts";
 import { Copier, type Interruptions } from "./copier.ts";
@@ -28,7 +27,7 @@ import { CopyCursor, copyCursor, rulesAppliedUpTo } from "../../stored/state/cop
 import { copyImported } from "./imported.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
-import { QueueTurn } from "./turn.ts";
+import { isSpaceAwaitedAnywhere, QueueTurn } from "./turn.ts";
 import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../../stored/copies/retries.ts";
 import {
   nameOf,
@@ -68,11 +67,11 @@ export interface PassResult extends JobResult {
   readonly hasUnsettled: boolean;
 }
 
-/** `run --once` has no `pressure`, and asks the mounts. The keeper's copying waits for its lock. */
+/** `run --once` has no `pressure`, and asks the volume. The keeper's copying waits for its lock. */
 const interruptionsOf = (agent: Agent, { pressure }: PassOptions, team?: CopyTeam) => ({
   isCalledOff: team?.isCalledOff,
   isSpaceAwaited: () =>
-    pressure ? pressure.hasWriters || pressure.lacksStagingRoom : areWritersHeld(agent),
+    pressure ? pressure.hasWriters || pressure.lacksStagingRoom : isSpaceAwaitedAnywhere(agent),
 } satisfies Interruptions);
 
 export async function copyPass(agent: Agent, options: PassOptions): Promise<PassResult> {

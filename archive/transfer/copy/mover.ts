@@ -6,11 +6,12 @@
  * at.
  */
 
-import { areWritersHeld, readSpaceState } from "../../stored/state/space.ts";
+import { readSpaceState } from "../../stored/state/space.ts";
 import type { Agent } from "../../agent.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { logFailure } from "./copy_pass.ts";
+import { isSpaceAwaitedAnywhere } from "./turn.ts";
 import { survey } from "../../stored/copies/survey.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { isOutdated } from "../../base/env.ts";
@@ -50,7 +51,7 @@ export class Mover {
 
   async #workFrom(first: CopyJob): Promise<boolean> {
     const { agent } = this;
-    const isSpaceAwaited = () => areWritersHeld(agent);
+    const isSpaceAwaited = () => isSpaceAwaitedAnywhere(agent);
     await using copier = new Copier(agent, logFailure(agent), { isSpaceAwaited });
     const { packs } = copier;
     packs.deviceBytes = (await agent.volume.dataSpace()).total;

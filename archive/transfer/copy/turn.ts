@@ -13,15 +13,28 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { Agent } from "../../agent.ts";
 import { isOutdated } from "../../base/env.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
+import { runningEntries } from "../../stored/state/roster.ts";
+import { freshReports, readSpaceState } from "../../stored/state/space.ts";
 import { freedByRelease, ReleaseCheck } from "../space/obstacle.ts";
 
 /** While programs wait for space, copying that frees none goes on for this long at a time. */
 const SHORT_TURN_MS = 10_000;
 /** Otherwise a queue's turn lasts for `settle`, but at least this long. */
 const LEAST_TURN_MS = 60_000;
+const ASK_MS = 1000;
 
 /** Whether programs wait for space that copying can free. */
 export type IsSpaceAwaited = () => boolean | Promise<boolean>;
+
+/**
+ * Asks the volume whether a mount holds its writers back, or an agent lacks room for staging. The
+ * keeper's own pass knows that without asking (space/pressure.ts).
+ */
+export async function isSpaceAwaitedAnywhere(agent: Agent): Promise<boolean> {
+  return agent.staging.lacksRoomAt(agent.clock.now()) ||
+    freshReports(agent, await readSpaceState(agent)).length > 0 ||
+    (await runningEntries(agent)).some(({ entry }) => entry.lacksRoom);
+}
 
 export class TurnOverError extends FsError {
   constructor() {
@@ -35,6 +48,7 @@ export class QueueTurn {
   isOver = false;
   readonly #began: number;
   readonly #readBytes: number;
+  #askedMs = 0;
 
   /** Without `isLimited`, only programs that wait for space end the turn. */
   constructor(
@@ -54,8 +68,11 @@ export class QueueTurn {
     // Allow more time for reaching the first file, or a slow volume would copy none in any turn.
     const leastMs = progress.readBytes > this.#readBytes ? SHORT_TURN_MS : LEAST_TURN_MS;
     if (this.isOver || ms < leastMs) return this.isOver;
-    return this.isOver = this.isLimited && ms >= Math.max(policy.settleMs, LEAST_TURN_MS) ||
-      await this.isSpaceAwaited();
+    if (this.isLimited && ms >= Math.max(policy.settleMs, LEAST_TURN_MS)) return this.isOver = true;
+    // Ask only once a second, since that can cost calls to the volume, and files can be small.
+    if (Math.abs(ms - this.#askedMs) < ASK_MS) return false;
+    this.#askedMs = ms;
+    return this.isOver = await this.isSpaceAwaited();
   };
 }
 

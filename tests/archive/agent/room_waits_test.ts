@@ -373,3 +373,22 @@ Deno.test("a reader makes room with other files before one that must be read bac
   await rig.whileServing(async () => assert.equal(await readAll(rig, wanted), 0));
   assert.deepEqual([changed.isOffline(), plain.isOffline()], [false, true]);
 });
+
+Deno.test("a mover's large file that frees nothing takes turns with an append's files", async () => {
+  const rules = [rule("kept/", ["a"], false), rule("", ["a"])];
+  const rig = await Rig.make(["a"], { ...POLICY, rules, packBytes: FILE, settleMs: 1000 });
+  const table = rig.file("table", DEVICE / 4);
+  await rig.release({ wait: true });
+  rig.set({ copyRate: RATE / 16 });
+  rig.disk.capacity = DEVICE;
+  rig.leastSleepMs = 50;
+  await using cluster = new Cluster(rig);
+  const { mount } = await cluster.start("x");
+  await cluster.start("y");
+  await rig.sleep(5000);
+  const giant = rig.file("kept/giant", 0.625 * DEVICE);
+  await rig.sleep(10_000);
+  rig.file("small", DEVICE / 8);
+  assert.equal(await waitToChange(rig, table, { reading: mount.reading! }), 0);
+  assert.equal(giant.stamp(), null, "the append has waited for all of it");
+});
