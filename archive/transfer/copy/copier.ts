@@ -52,7 +52,7 @@ import { Blocked } from "./blocked_targets.ts";
 import type { OpenPack } from "./closed_packs.ts";
 import { OpenPacks } from "./open_packs.ts";
 import { Pacer } from "./pacer.ts";
-import { FileTurn, type IsSpaceAwaited, TurnOverError } from "./turn.ts";
+import { byUrgency, FileTurn, type IsSpaceAwaited, TurnOverError } from "./turn.ts";
 import { unchangedPieces } from "./unchanged.ts";
 import { retryNames, tryingAgain } from "../../stored/copies/retries.ts";
 import { stageFile } from "../stage/stage_file.ts";
@@ -152,7 +152,9 @@ export class Copier implements AsyncDisposable {
       else due.push(file);
     }
     await this.#noteOpenFiles(due);
-    const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
+    due.sort(byPath);
+    if (due.length > 1 && await this.interruptions.isSpaceAwaited?.()) due.sort(byUrgency);
+    const groups = loadedAhead(this.#groups(due), (group) => this.#readSmall(group));
     for await (const [group, contents] of groups) {
       for (const file of group) {
         if (await isCalledOff?.()) break;
@@ -466,8 +468,16 @@ export class Copier implements AsyncDisposable {
 
   #postpone(file: SurveyedFile, reason: string): void {
     const { ino, xattrs } = file.info, entry = TO_COPY.entry(0);
-    const isQueued = xattrs.has(entry[0]) || awaitsItsImport(file.info) && IMPORTED.has(file.info);
-    if (!isQueued) this.#changes.push({ ino, set: [entry] });
+    if (!xattrs.has(entry[0])) this.#changes.push({ ino, set: [entry] });
+    this.tell(outcome(file, "later", reason));
+  }
+
+  /** Moves a file whose turn is over to the end of `TO_COPY`, unless only its import's queue has it. */
+  #endTurn(file: SurveyedFile, reason: string): void {
+    const { info } = file, entry = TO_COPY.entry(Math.floor(this.agent.clock.now()));
+    const remove = TO_COPY.entriesOf(info).filter((name) => name !== entry[0]);
+    const isImportsAlone = awaitsItsImport(info) && IMPORTED.has(info) && !TO_COPY.has(info);
+    if (!isImportsAlone) this.#changes.push({ ino: info.ino, set: [entry], remove });
     this.tell(outcome(file, "later", reason));
   }
 
@@ -488,7 +498,7 @@ export class Copier implements AsyncDisposable {
 
   #failed(file: SurveyedFile, e: FsError): void {
     if (e instanceof Blocked) return this.tell(outcome(file, "later", e.message));
-    if (e instanceof TurnOverError) return this.#postpone(file, e.message);
+    if (e instanceof TurnOverError) return this.#endTurn(file, e.message);
     if (e instanceof SourceAwayError) return this.#awaitSource(file, e);
     if (e.errno === ESTALE || e.errno === ENOENT) return this.#changed(file);
     // Another agent may have copied and released the file since the survey.

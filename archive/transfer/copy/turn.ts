@@ -13,6 +13,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { Agent } from "../../agent.ts";
 import { isOutdated } from "../../base/env.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
+import { TO_COPY } from "../../stored/state/queues.ts";
 import { runningEntries } from "../../stored/state/roster.ts";
 import { freshReports, readSpaceState } from "../../stored/state/space.ts";
 import { freedByRelease, ReleaseCheck } from "../space/obstacle.ts";
@@ -41,6 +42,18 @@ export class TurnOverError extends FsError {
     super(EAGAIN, "programs wait for the space of other files");
   }
 }
+
+const mayFreeMuch = (file: SurveyedFile): boolean =>
+  freedByRelease(file) >= (file.info.onlineBlocks + file.info.offlineBlocks) * SM_SIZE / 2;
+
+const queuedAt = ({ info }: SurveyedFile): number => TO_COPY.has(info) ? TO_COPY.timeOf(info) : 0;
+
+/**
+ * The order of a batch while programs wait for space: first the files that free some, and last those
+ * that have just had a turn. Otherwise one large file could use up each turn of its queue.
+ */
+export const byUrgency = (a: SurveyedFile, b: SurveyedFile): number =>
+  Number(mayFreeMuch(b)) - Number(mayFreeMuch(a)) || queuedAt(a) - queuedAt(b);
 
 /** One walk of a queue that may hold weeks of work. */
 export class QueueTurn {
@@ -100,8 +113,8 @@ export class FileTurn {
 
   /** Whether the copy lets the agent release the file, and that frees much of what is copied. */
   async #freesSpace(): Promise<boolean> {
-    const { agent, file } = this, { onlineBlocks, offlineBlocks } = file.info;
-    if (freedByRelease(file) < (onlineBlocks + offlineBlocks) * SM_SIZE / 2) return false;
+    const { agent, file } = this;
+    if (!mayFreeMuch(file)) return false;
     const obstacle = await new ReleaseCheck(agent, [file], "automatic").obstacleTo(file, "inode");
     return obstacle === null || obstacle.kind === "lacks copy";
   }
