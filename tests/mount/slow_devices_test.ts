@@ -162,9 +162,9 @@ slowTest(
 slowTest(
   "requests that the kernel splits for lack of huge pages do not overfill a silent device's queue",
   `
-  # PR_SET_THP_DISABLE
+  # The call is PR_SET_THP_DISABLE. A small host's default cache takes less than 64 MiB of writes.
   python3 -c 'import ctypes, os, sys; assert ctypes.CDLL(None).prctl(41, 1, 0, 0, 0) == 0
-os.execvp(sys.argv[1], sys.argv[1:])' scoutfs mount -o $OPTIONS $DATA "$MNT"
+os.execvp(sys.argv[1], sys.argv[1:])' scoutfs mount -o $OPTIONS,cache_size=3G $DATA "$MNT"
   head -c 16M /dev/zero >"$MNT/cold"; sync "$MNT/cold"
   freeze $data_disk
   dd if=/dev/zero of="$MNT/new" bs=1M count=200 status=none & writer=$!
