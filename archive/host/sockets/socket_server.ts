@@ -83,7 +83,7 @@ export class SocketServer implements AsyncDisposable {
 
   async #listen(): Promise<void> {
     const { requests: path, questions: link } = this.names;
-    // Listen again if somebody has removed the socket or its link, as a cleaner of the runtime directory may.
+    // Listen again if the socket or its link is gone, as after a cleaning of the runtime directory.
     if (this.#server.listening && !existsSync(link)) this.#server.close();
     if (this.#server.listening) return;
     if (await isServed(path) || this.#isEnded || this.#server.listening) return;

@@ -20,8 +20,8 @@ const nextImport = async (volume: Volume, seq: number): Promise<number | null> =
   (await IMPORTED.head(volume, FOREVER, { seq, ino: 0 })).at(0)?.seq ?? null;
 
 /**
- * Copies imported files for one turn. With `yieldsWhenFull`, the copying stops early if the
- * data device is above its upper watermark, since only copying other files can free space.
+ * Copies imported files for one turn. With `yieldsWhenFull`, the copying stops early if the data
+ * device is above its upper watermark, since only copying other files can free space.
  */
 export async function copyImported(
   agent: Agent,
