@@ -14,20 +14,23 @@ import { nullFor } from "../../../fs/live/descriptor.ts";
 import { endOf, lengthOf, within } from "../../stored/pack/sparse_map.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
-import { awaitsItsImport, type Origin } from "../../stored/state/origin.ts";
+import { type Origin, originOf } from "../../stored/state/origin.ts";
 import { IMPORTED, TO_COPY } from "../../stored/state/queues.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { checkListed, chunked, Origins, readListed } from "../read/origins.ts";
 import { rotated } from "../read/tape_order.ts";
 
 /**
- * Moves an imported file from its import's queue to `TO_COPY`, so that it is copied first. Call it
- * before making room to stage any file. It does nothing unless the file is in an import's queue and
- * still has its origin.
+ * Moves an imported file to the head of `TO_COPY`, so that it is copied first. Call it before making
+ * room to stage any file. It does nothing unless the file still has its origin, and waits in its
+ * import's queue or for a retry.
  */
 export async function copyFirst({ volume }: Archive, info: InodeInfo): Promise<void> {
-  if (!awaitsItsImport(info)) return;
-  const change = { ino: info.ino, set: [TO_COPY.entry(0)], remove: IMPORTED.entriesOf(info) };
+  const first = TO_COPY.entry(0);
+  const remove = [...IMPORTED.entriesOf(info), ...TO_COPY.entriesOf(info)]
+    .filter((name) => name !== first[0]);
+  if (remove.length === 0 || originOf(info) === null) return;
+  const change = { ino: info.ino, set: [first], remove };
   await changeAll(volume, [change]).catch(nullFor(ENOSPC));
 }
 

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { agentOf } from "../../../../archive/agent.ts";
+import { TO_COPY } from "../../../../archive/stored/state/queues.ts";
 import { copyPass } from "../../../../archive/transfer/copy/copy_pass.ts";
 import { setImmediate } from "node:timers/promises";
 import { SourceAwayError } from "../../../../archive/base/errors.ts";
@@ -128,7 +129,9 @@ Deno.test("imported files that have failed once take turns with users' files too
   rig.sh("mv away src/d");
   rig.now += 120_000;
   const pressure = { isHigh: true, isUrgent: true, hasWriters: true, lacksStagingRoom: false };
-  const own = rig.file("own");
+  const own = rig.file("own"), read = rig.known("d/9");
+  await rig.whileServing(async () => assert.equal(await readAt(rig, read, 0), 0));
+  assert.equal(TO_COPY.timeOf(rig.disk.get(read.ino)), 0, "a staged file does not come first");
   rig.step = (what) => void (rig.now += /store packs/.test(what) ? 4_000 : 0);
   await copyPass(agentOf(await rig.archive()), { settleMs: 0, retriesAll: false, pressure });
   assert.ok(own.stamp() !== null && originsOn(rig).length > 0 && originsOn(rig).length < 12);
