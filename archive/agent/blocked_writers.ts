@@ -42,8 +42,8 @@ export class BlockedWriters {
   }
 
   /**
-   * Describes the files whose copying counts as progress for the blocked writers. Null if copying
-   * any file counts. That is also the case while `isLastRoom` is true, because all writers then
+   * Describes the files whose copying counts as progress for the blocked writers. Null if any
+   * releasable file counts. That is also the case while `isLastRoom` is true, because all writers then
    * share every freed block.
    */
   get backlog(): Backlog | null {

@@ -48,7 +48,8 @@ export class AgentProgress {
   oldestWaiterAt: number | null = null;
   newestWaiterAt: number | null = null;
   /**
-   * Selects the files whose copying can free space for blocked writers. If null, every file counts.
+   * Selects the files whose copying can free space for blocked writers. If null, every file
+   * counts whose release frees any.
    */
   backlog: Backlog | null = null;
   /**
@@ -110,9 +111,8 @@ export class AgentProgress {
    */
   noteWorkOn({ ino, dataSeq, freeableBytes }: CopiedFile, share: number): void {
     const { backlog } = this;
-    const brings = backlog === null ||
-      !this.openForWriting.has(ino) &&
-        freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
+    const brings = backlog === null ? freeableBytes > 0 : !this.openForWriting.has(ino) &&
+      freeableBytes > (dataSeq <= backlog.seq ? 0 : backlog.leastBytes);
     if (this.#addReading(ino, share) > MOST_READINGS) return;
     if (!brings) return void this.otherSteps++;
     this.stepsTowardRoom++;

@@ -312,8 +312,10 @@ Deno.test("without a keeper, a command does not wait for the room of uncopied fi
   });
 });
 
-appendTest("an append waits behind older files that free nothing", async ({ rig, append }) => {
-  for (let nr = 0; nr < 20; nr++) rig.file(`kept/${nr}`, FILE);
+appendTest("an append waits behind older files that free nothing", async (t) => {
+  const { crowd, rig, append } = t;
+  for (let nr = 0; nr < 24; nr++) rig.file(`kept/${nr}`, FILE);
+  await crowd.until(() => crowd.monitor.done.copied.bytes > 0, 1_000_000);
   rig.file("later", HALF / 2);
   const { errno, ms } = await append(10 * WAIT_MS);
   assert.deepEqual([errno, ms > 2 * WAIT_MS], [0, true]);

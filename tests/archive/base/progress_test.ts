@@ -24,3 +24,9 @@ Deno.test("reading one file over and over is no step toward room while writers a
   progress.noteWaits(false);
   assert.equal(stepsOfReadings(1, 1), 4);
 });
+
+Deno.test("copying a file that frees nothing is never a wait's own progress", () => {
+  const progress = new AgentProgress();
+  progress.noteWorkOn({ ino: 1, dataSeq: 1, freeableBytes: 0 }, 1);
+  assert.deepEqual([progress.stepsTowardRoom, progress.otherSteps], [0, 1]);
+});
