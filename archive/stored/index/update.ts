@@ -163,6 +163,12 @@ class IndexUpdate {
   readonly #isHeld = ({ id, holders }: IndexedPoint): boolean =>
     this.#found.has(id) || holders.some((name) => this.#unseen.has(name));
 
+  /** Like `#isHeld`, but a merged base in the point's place does not count. */
+  #isHeldAsWritten({ id, holders }: IndexedPoint): boolean {
+    return holders.some((name) => this.#unseen.has(name)) ||
+      this.#found.get(id)?.variants.some(({ copies }) => !copies[0].head.merged) === true;
+  }
+
   /** Returns the points to add. Throws if the index must be rebuilt. */
   #pending(): FoundPoint[] {
     const { index, heads } = this, points = this.#points, last = points.at(-1);
@@ -171,6 +177,11 @@ class IndexUpdate {
     const lost = points.find((point) => !this.#isHeld(point) && !isMerged(point));
     if (lost !== undefined) {
       throw index.db.damage(`no target has its restore point ${lost.id} any more`);
+    }
+    // A fork's rows mix both branches. Its merged base has only its own, as a new index would.
+    const fork = points.find((point) => point.isFork && !this.#isHeldAsWritten(point));
+    if (fork !== undefined) {
+      throw index.db.damage(`restore point ${fork.id} of another branch has been merged`);
     }
     const ids = new Set(points.map(({ id }) => id));
     const pending = heads.points.filter(({ head }) => !ids.has(head.id)), next = pending[0]?.head;
