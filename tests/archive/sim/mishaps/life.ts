@@ -74,6 +74,7 @@ export class MishapLife {
     for (let episode = 0; episode < EPISODES; episode++) {
       await this.#storm(2);
       if (goesBack && episode === 0) await this.#happen("volume goes back");
+      if (this.seed % 10 === 4 && episode === 0) await this.#happen("version goes back");
       for (let left = world.pick([1, 1, 2]); left > 0; left--) {
         await this.#happen(world.pick(AT_REST));
         await this.#look();
