@@ -10,9 +10,9 @@
 import { once } from "node:events";
 import { Worker } from "node:worker_threads";
 import type { DirectoryHandle } from "./handles.ts";
+import { RUN_BYTES } from "./schedule.ts";
 import { type SmallFile, writeSmallFiles, type Written } from "./small_file.ts";
 
-export const RUN_BYTES = 4 << 20, RUN_FILES = 128;
 /** A new thread starts only when all existing threads are busy. */
 const MOST_THREADS = 4;
 /** The time that writing one file may take on average. Any further time counts as lost. */

@@ -43,6 +43,33 @@ function startOf(piece: Piece): number {
   return at - map!.length;
 }
 
+const SMALL_BYTES = 1 << 20, RUN_FILES = 128;
+export const RUN_BYTES = 4 << 20;
+
+export const isSmall = ({ whole, piece }: ScheduledRead): boolean =>
+  whole !== null && piece.map === undefined && piece.length <= SMALL_BYTES;
+
+/**
+ * Groups the reads, in order, into runs of small files from one pack. Any other piece is a run by
+ * itself.
+ */
+export function* runsOf(reads: Iterable<ScheduledRead>): Generator<ScheduledRead[]> {
+  let run: ScheduledRead[] = [], bytes = 0;
+  for (const read of reads) {
+    const { pack, length } = read.piece, [first] = run;
+    const fits = first === undefined ||
+      isSmall(first) && isSmall(read) && first.piece.pack === pack &&
+        run.length < RUN_FILES && bytes + length <= RUN_BYTES;
+    if (!fits) {
+      yield run;
+      [run, bytes] = [[], 0];
+    }
+    run.push(read);
+    bytes += length;
+  }
+  if (run.length > 0) yield run;
+}
+
 type StoredFile = { item: string; paths: string };
 
 const fileIn = ({ item, paths }: StoredFile): PlannedFile => (

@@ -28,7 +28,7 @@ import { placerOf } from "../read/piece.ts";
 import type { PlannedFile } from "../restore_plan/plan.ts";
 import { isFile } from "../../stored/state/inodes.ts";
 import { type ExportContext, filesOf, knownChecksum } from "./context.ts";
-import type { ScheduledRead } from "./schedule.ts";
+import { isSmall, RUN_BYTES, runsOf, type ScheduledRead } from "./schedule.ts";
 import { BufferedSink, type ExportSink } from "./streams.ts";
 import { earlyMembersOf, hardLinkOf, memberOf } from "./tar_members.ts";
 
@@ -99,6 +99,8 @@ export class TarWriter implements Disposable {
   readonly #out: BufferedSink;
   readonly #data: PendingBytes;
   readonly #map: PendingBytes;
+  /** The checked data of a run of small files. */
+  readonly #run = new Uint8Array(RUN_BYTES);
 
   constructor(private readonly context: ExportContext, sink: ExportSink) {
     this.#out = new BufferedSink(sink);
@@ -119,14 +121,16 @@ export class TarWriter implements Disposable {
       if (file.item.pieces!.length > 0) schedule.add(file);
       else await this.#addWithoutData(file);
     }
-    const reads = schedule.reads("file");
-    for (const first of reads) {
-      await context.pause();
-      const file = schedule.fileOf(first);
-      await this.#addFile(file, [
-        first,
-        ...file.item.pieces!.slice(1).map(() => reads.next().value),
-      ]);
+    const runs = runsOf(schedule.reads("file"));
+    for (const run of runs) {
+      await context.pause(run.length);
+      if (isSmall(run[0])) await this.#addRun(run);
+      else {
+        // Each further piece of the file follows as a run of its own.
+        const file = schedule.fileOf(run[0]);
+        const further = file.item.pieces!.slice(1).flatMap(() => runs.next().value);
+        await this.#addFile(file, [...run, ...further]);
+      }
     }
     for (const { path, item } of plan.directories("children first")) {
       await context.pause();
@@ -153,6 +157,20 @@ export class TarWriter implements Disposable {
     }
     await this.#out.write(headerOf(member));
     await this.#finish(file, member, knownChecksum(file));
+  }
+
+  async #addRun(run: readonly ScheduledRead[]): Promise<void> {
+    const { env, reader, outcomes } = this.context;
+    const fail = ({ whole }: ScheduledRead, e: unknown) => outcomes.failed(whole!, unreadable(e));
+    let at = 0;
+    for (const { whole, piece } of await reader.readRun(run, this.#run, fail)) {
+      const { item: { record }, paths: [path] } = whole!, member = memberOf(path, record);
+      await this.#out.write(headerOf({ ...member, size: piece.length }));
+      await this.#out.write(this.#run.subarray(at, at += piece.length));
+      await this.#pad();
+      env.monitor.done.restored.bytes += piece.length;
+      await this.#finish(whole!, member, piece.sha256);
+    }
   }
 
   /** `reads` has one entry for each of the file's pieces. */

@@ -23,16 +23,15 @@ import { type Destination, dropAcls, STAGING, UNFINISHED_MODE } from "./destinat
 import { fieldsOf, setFields } from "./fields.ts";
 import type { FileHandle, Inode } from "./handles.ts";
 import { type ExportContext, filesOf, knownChecksum } from "./context.ts";
-import type { ScheduledRead } from "./schedule.ts";
+import { isSmall, runsOf, type ScheduledRead } from "./schedule.ts";
 import { SinkError } from "./streams.ts";
-import { RUN_BYTES, RUN_FILES, RunWriter } from "./run_writer.ts";
+import { RunWriter } from "./run_writer.ts";
 
 /**
  * The name in the staging directory for an inode that needs no data. Files with data are named by
  * their number in the schedule, which starts at 1.
  */
 const WITHOUT_DATA = "0";
-const SMALL_BYTES = 1 << 20;
 const HASH_BYTES = 4 << 20;
 const OWNER_ALL = 0o700;
 
@@ -46,30 +45,6 @@ const isSame = (stat: Stat, record: InodeRecord): boolean =>
 
 const isUnfinished = ({ mode, uid }: Stat, { uid: stagingUid }: Stat): boolean =>
   (mode & 0o1777) === UNFINISHED_MODE && uid === stagingUid;
-
-const isSmall = ({ whole, piece }: ScheduledRead): boolean =>
-  whole !== null && piece.map === undefined && piece.length <= SMALL_BYTES;
-
-/**
- * Groups the reads, in order, into runs of small files from one pack. Any other piece is a run by
- * itself.
- */
-function* runsOf(reads: Iterable<ScheduledRead>): Generator<ScheduledRead[]> {
-  let run: ScheduledRead[] = [], bytes = 0;
-  for (const read of reads) {
-    const { pack, length } = read.piece, [first] = run;
-    const fits = first === undefined ||
-      isSmall(first) && isSmall(read) && first.piece.pack === pack &&
-        run.length < RUN_FILES && bytes + length <= RUN_BYTES;
-    if (!fits) {
-      yield run;
-      [run, bytes] = [[], 0];
-    }
-    run.push(read);
-    bytes += length;
-  }
-  if (run.length > 0) yield run;
-}
 
 export class TreeWriter {
   /**
