@@ -58,6 +58,8 @@ export type ScheduleRead = <T>(
   read: () => Promise<T>,
 ) => Promise<T>;
 
+export const readAtOnce: ScheduleRead = (_target, _key, _span, read) => read();
+
 /** The next copy needs a cartridge or a thaw, and the caller has ruled that out (`atHandOnly`). */
 export class NotAtHandError extends FsError {
   constructor() {
@@ -90,7 +92,7 @@ export class Fetcher {
     private readonly env: Pick<ReadingEnv, "targets" | "hashers">,
     private readonly known: KnownCopies,
     private readonly ino: number,
-    private readonly scheduleRead: ScheduleRead = (_target, _key, _span, read) => read(),
+    private readonly scheduleRead: ScheduleRead = readAtOnce,
     private readonly wrapRead: WrapRead = (found, read) => read(found),
   ) {}
 

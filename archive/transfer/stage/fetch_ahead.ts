@@ -195,7 +195,7 @@ export class FetchAhead {
         });
         return [];
       }
-      const staged = new Set(await stageRun(agent, files, copies, { room }));
+      const staged = new Set(await stageRun(agent, files, copies, { room, scheduleRead }));
       for (const one of run) if (staged.has(one.file)) one.fetched = one.file.info.size;
       return run.filter(({ file }) => !staged.has(file));
     } finally {

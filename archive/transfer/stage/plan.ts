@@ -1,8 +1,7 @@
 /**
  * Stages long lists of files in bounded memory, and loads each cartridge once. A list is first read
  * to its end, keeping only each file's numbers and position. Then the files of each cartridge go to
- * the scheduler front to back, a batch at a time. Small files that are not on tape are staged in
- * runs (run.ts).
+ * the scheduler front to back, a batch at a time. Small files are staged in runs (run.ts).
  *
  * Invariants:
  * - The files that one user wants from one cartridge form one group, even across several lists.
@@ -68,6 +67,8 @@ export interface StageTerms {
 
 export interface FileToStage extends StageTerms {
   readonly file: SurveyedFile;
+  /** True if a further batch of the file's group follows. */
+  readonly isFollowed: boolean;
 }
 
 /** The settings and callbacks for one list. */
@@ -146,10 +147,6 @@ class StageGroup extends FilesByPosition<Section> {
   /** Wakes the group's `#work` loop after files were added or have ended. */
   wake = () => {};
   underWay = 0;
-
-  constructor(readonly isOnTape: boolean) {
-    super();
-  }
 }
 
 /** The current state of a batch's files, read just before they are staged. */
@@ -176,7 +173,7 @@ export class StagePlan {
     let section = new Section(options), groups = new Map<string | null, StageGroup>();
     const packs = new PackPositions();
     const add = (cartridge: string | null, ino: number, nr: number, place: number) => {
-      if (!groups.has(cartridge)) groups.set(cartridge, new StageGroup(cartridge !== null));
+      if (!groups.has(cartridge)) groups.set(cartridge, new StageGroup());
       groups.get(cartridge)!.add(ino, nr, place, section);
     };
     for await (const batch of list) {
@@ -252,7 +249,7 @@ export class StagePlan {
     files: readonly { ino: number; nr: number }[],
     looking: Promise<SurveyedBatch>,
   ): Promise<void> {
-    const { options } = section;
+    const { options } = section, isFollowed = !group.isEmpty;
     const end = (count: number) => {
       section.end(count);
       group.underWay -= count;
@@ -266,11 +263,11 @@ export class StagePlan {
         wanted: (StageListEntry & FileToStage)[] = [];
       for (const { ino, nr } of files) {
         const file = found.get(ino), terms = file && options.termsOf(file);
-        if (terms) wanted.push({ file, nr, ...terms });
+        if (terms) wanted.push({ file, nr, isFollowed, ...terms });
         else if (failed.has(ino)) await options.onUnreadable?.(nr, failed.get(ino)!);
         else options.onSkipped?.();
       }
-      for (const run of group.isOnTape ? wanted.map((one) => [one]) : runsOf(wanted)) {
+      for (const run of runsOf(wanted)) {
         this.stage(agent, run, copies, options).forEach((staging, i) =>
           staging.then((outcome) => options.onOutcome(run[i], outcome, agent))
             .catch(section.fail).then(() => end(1))

@@ -29,6 +29,8 @@ const GATHER_POLLS = 200;
  * case a program reads one file after another.
  */
 const LINGER_POLLS = 20;
+/** The number of polls for which a sweep waits for the next batch of a list (plan.ts). */
+const NEXT_BATCH_POLLS = 200;
 /**
  * How long a pass over a cartridge may ignore waiting programs. After this time, it skips stage
  * requests while a program waits, and ends if another user's program is due for a drive.
@@ -46,16 +48,31 @@ export interface Claimant {
   readonly user: number | null;
   /** Whether a program is waiting for the data now. */
   readonly isWaiter: boolean;
+  /** True if a later batch of the same list needs the same cartridge. */
+  readonly isFollowed?: boolean;
   /** Aborting this signal removes the read from the queue. */
   readonly signal?: AbortSignal;
   /** Called when the staging begins to wait for a cartridge. */
   readonly onTape?: () => void;
 }
 
-interface QueuedRecall extends Position {
+/** The part of a tape file that one read needs. */
+interface Span extends Position {
+  readonly length: number;
+}
+
+/** The time in which one read has the drive. */
+export interface Turn {
+  /** True if another queued read begins within this one, so that the tape would have to go back. */
+  readonly isOverlapped: boolean;
+  readonly end: () => void;
+}
+
+interface QueuedRecall extends Span {
   readonly user: Claimant["user"];
-  /** Resolves when the read's turn has come, with the function that ends the turn. */
-  readonly turn: PromiseWithResolvers<() => void>;
+  readonly isFollowed: boolean;
+  /** Resolves when the read's turn has come. */
+  readonly turn: PromiseWithResolvers<Turn>;
 }
 
 /** The reads that wait for one cartridge. Both lists are sorted by position. */
@@ -85,6 +102,11 @@ function takeNext(lists: readonly QueuedRecall[][], position: Position): QueuedR
   return first?.list.splice(first.index, 1)[0];
 }
 
+function beginsWithin(recalls: readonly QueuedRecall[], span: Span): boolean {
+  const next = recalls.at(indexOf(recalls, span));
+  return next?.file === span.file && next.at < span.at + span.length;
+}
+
 /** Runs the sweeps of one target, as many at once as the target has drives. */
 class Sweeps {
   /**
@@ -99,16 +121,13 @@ class Sweeps {
 
   constructor(private readonly archive: Archive, private readonly tapes: Tapes) {}
 
-  /**
-   * Queues a read, and resolves when its turn has come. The caller must call the resulting function
-   * to end the turn.
-   */
-  turn(barcode: string, position: Position, claimant: Claimant): Promise<() => void> {
-    const { user, isWaiter, signal } = claimant;
+  /** Queues a read, and resolves when its turn has come. The caller must end the turn. */
+  turn(barcode: string, span: Span, claimant: Claimant): Promise<Turn> {
+    const { user, isWaiter, isFollowed = false, signal } = claimant;
     if (signal?.aborted) return Promise.reject(signal.reason);
     const backlog = this.#backlogs.get(barcode) ?? { waiters: [], requests: [], isSwept: false };
     const list = isWaiter ? backlog.waiters : backlog.requests;
-    const turn = Promise.withResolvers<() => void>(), recall = { ...position, user, turn };
+    const turn = Promise.withResolvers<Turn>(), recall = { ...span, user, isFollowed, turn };
     const leave = () => {
       if (!list.includes(recall)) return;
       list.splice(list.indexOf(recall), 1);
@@ -117,7 +136,7 @@ class Sweeps {
       turn.reject(signal!.reason);
     };
     signal?.addEventListener("abort", leave);
-    list.splice(indexOf(list, position), 0, recall);
+    list.splice(indexOf(list, span), 0, recall);
     this.#backlogs.set(barcode, backlog);
     this.#arrivals++;
     if (!backlog.isSwept) this.#begin();
@@ -167,27 +186,36 @@ class Sweeps {
     for (const { user } of waiters) this.#lastSweeps.set(user, nr);
     signal.throwIfAborted();
     await this.tapes.load(barcode);
-    for (let polls = 0, seen = -1; polls < GATHER_POLLS && seen !== this.#arrivals; polls++) {
-      seen = this.#arrivals;
-      await clock.sleep(POLL_MS);
-    }
-    const began = clock.now(), hadWaiters = waiters.length > 0;
+    await this.#gather(() => this.#arrivals);
+    const began = clock.now(), linger = waiters.length > 0 ? LINGER_POLLS : 0;
     const isAwaited = (other: Backlog) =>
       other.waiters.length > 0 && (other === backlog || !other.isSwept);
     const isOthersTurn = (other: Backlog) =>
       !other.isSwept && this.#lastSweepFor(other.waiters) < nr;
-    for (let position: Position = { file: 0, at: 0 }, idle = 0;;) {
+    for (let position: Position = { file: 0, at: 0 }, pollsLeft = linger;;) {
       signal.throwIfAborted();
       const hurries = Math.abs(clock.now() - began) >= PATIENCE_MS &&
         this.#backlogs.values().some(isAwaited);
       if (hurries && this.#backlogs.values().some(isOthersTurn)) return;
       const next = takeNext(hurries ? [waiters] : [waiters, requests], position);
       if (next !== undefined) {
-        [position, idle] = [next, 0];
+        [position, pollsLeft] = [next, next.isFollowed ? NEXT_BATCH_POLLS : linger];
         this.#lastSweeps.set(next.user, Math.max(nr, this.#lastSweeps.get(next.user) ?? 0));
-        await new Promise<void>((end) => next.turn.resolve(end));
-      } else if (hurries || !hadWaiters || waiters.length > 0 || ++idle > LINGER_POLLS) return;
-      else await clock.sleep(POLL_MS);
+        const isOverlapped = beginsWithin(waiters, next) || beginsWithin(requests, next);
+        await new Promise<void>((end) => next.turn.resolve({ isOverlapped, end }));
+      } else if (hurries || waiters.length > 0 || pollsLeft-- === 0) return;
+      else await this.#gather(() => requests.length);
+    }
+  }
+
+  /**
+   * Waits for one poll, and then for as long as `count` changes. The reads of a list arrive in any
+   * order, and a sweep that starts too early would pass some of them.
+   */
+  async #gather(count: () => number): Promise<void> {
+    for (let polls = 0, seen = -1; polls < GATHER_POLLS && seen !== count(); polls++) {
+      seen = count();
+      await this.archive.clock.sleep(POLL_MS);
     }
   }
 }
@@ -201,7 +229,7 @@ class OnTape {
     readonly id: string,
     readonly tapes: Tapes,
     readonly barcode: string,
-    readonly position: Position,
+    readonly span: Span,
   ) {}
 }
 
@@ -215,20 +243,20 @@ export class Recalls {
    * again when that read's turn has come.
    */
   async run<T>(
-    stage: (scheduleRead: ScheduleRead, isTurn: boolean) => Promise<T>,
+    stage: (scheduleRead: ScheduleRead, turn: Turn | null) => Promise<T>,
     claimant: Claimant,
   ): Promise<T> {
     // Remember the reads that failed in their turn, so that the next call moves on to the next
     // copy.
     const failures = new Map<string, unknown>();
-    let granted: string | null = null, endTurn = () => {};
+    let granted: string | null = null, turn: Turn | null = null;
     const scheduleRead: ScheduleRead = async (target, key, { offset: at, length }, read) => {
       const tapes = tapesOf(target), place = tapes?.placeOf(key);
       if (!tapes || !place) return await read();
       const id = `${target.name} ${key} ${at} ${length}`;
       if (failures.has(id)) throw failures.get(id);
       if (id !== granted) {
-        throw new OnTape(id, tapes, place.barcode, { file: place.file, at });
+        throw new OnTape(id, tapes, place.barcode, { file: place.file, at, length });
       }
       return await read().catch((e: unknown) => {
         if (e instanceof DamageError || e instanceof TargetError) failures.set(id, e);
@@ -236,20 +264,20 @@ export class Recalls {
       });
     };
     for (;;) {
-      let turn: Promise<() => void>;
+      let next: Promise<Turn>;
       try {
-        return await stage(scheduleRead, granted !== null);
+        return await stage(scheduleRead, turn);
       } catch (e) {
         if (!(e instanceof OnTape)) throw e;
         // Queue the next read before the current turn ends, because a file's next piece often
         // follows directly on the tape.
-        turn = this.#sweepsOf(e.tapes).turn(e.barcode, e.position, claimant);
+        next = this.#sweepsOf(e.tapes).turn(e.barcode, e.span, claimant);
         granted = e.id;
       } finally {
-        endTurn();
+        turn?.end();
       }
       claimant.onTape?.();
-      endTurn = await turn;
+      turn = await next;
     }
   }
 

@@ -1,7 +1,7 @@
 /**
  * Stages small files in runs. A *run* is a series of files that lie side by side in one pack. A run
  * needs only one request to the target, which matters because buckets bill each request, and one
- * call to the mount.
+ * call to the mount. On tape it takes one turn (recalls.ts), and in a cold class it orders one thaw.
  *
  * Invariants:
  * - No byte is staged before its file's checksum was checked.
@@ -12,16 +12,17 @@
 
 import { MAX_BATCH_FILE_BYTES } from "../../../format/ioctl_batch.ts";
 import type { InodeChange } from "../../../fs/live/volume.ts";
-import { nullIfDamaged } from "../../base/errors.ts";
-import { isAtHand, readRange } from "../../base/target.ts";
+import { isColdFailure, nullIfDamaged, TargetError } from "../../base/errors.ts";
+import { readRange } from "../../base/target.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
+import type { CopyLocation } from "../../stored/copies/listing.ts";
 import { PackReader } from "../../stored/copies/pack_reader.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { DAMAGED, RELEASABLE } from "../../stored/state/queues.ts";
 import type { Agent } from "../../agent.ts";
 import { blocksOf } from "../read/compare.ts";
-import type { ScheduleRead } from "../read/fetch.ts";
+import { readAtOnce, type ScheduleRead } from "../read/fetch.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { GRACE_MS } from "../space/release_queue.ts";
 import type { Room } from "../space/room.ts";
@@ -96,7 +97,7 @@ export async function stageRun(
   agent: Agent,
   run: readonly SurveyedFile[],
   copies: Copies,
-  { room, scheduleRead, onData, attributesOf = () => [] }: RunOptions,
+  { room, scheduleRead = readAtOnce, onData, attributesOf = () => [] }: RunOptions,
 ): Promise<SurveyedFile[]> {
   const isLone = run.length === 1;
   const count: OnRunData = (bytes) => {
@@ -104,8 +105,7 @@ export async function stageRun(
     onData?.(bytes);
     agent.monitor.done.staged.bytes += bytes;
   };
-  const checked =
-    await (isLone ? search(run[0], copies, count, scheduleRead) : read(run, copies, count));
+  const checked = await (isLone ? search : read)(run, copies, count, scheduleRead);
   const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
   const changes = Array.from(checked, ([file, data]): InodeChange => ({
     ino: file.info.ino,
@@ -120,11 +120,12 @@ export async function stageRun(
   return staged;
 }
 
+/** Searches all copies for the only file of a run. */
 async function search(
-  file: SurveyedFile,
+  [file]: readonly SurveyedFile[],
   copies: Copies,
   count: OnRunData,
-  scheduleRead?: ScheduleRead,
+  scheduleRead: ScheduleRead,
 ): Promise<Checked> {
   const data = new Uint8Array(file.info.size);
   await fetcherOf(copies, file, scheduleRead).fetch(pieceOf(file), async (fetched) => {
@@ -138,22 +139,25 @@ async function search(
   return new Map([[file, data]]);
 }
 
-/**
- * Reads a run from the best copy that answers, and returns the files with a correct checksum.
- * Returns no files if that copy needs a cartridge or a thaw.
- */
+/** Reads a run from the best copy that answers, and returns the files with a correct checksum. */
 async function read(
   run: readonly SurveyedFile[],
   copies: Copies,
   count: OnRunData,
+  scheduleRead: ScheduleRead,
 ): Promise<Checked> {
   const { pack: id, at: offset } = pieceOf(run[0]), last = pieceOf(run.at(-1)!);
   const range = { offset, length: last.at + last.length - offset }, checked: Checked = new Map();
-  const bytes = await new PackReader(copies, run[0].rule?.copies).read(
-    { id, record: await copies.records.get(id) },
-    async ({ target, key }) =>
-      isAtHand(target) ? await readRange(target, key, range).catch(nullIfDamaged) : null,
-  );
+  let hasReadError = false;
+  const readCopy = ({ target, key }: CopyLocation) =>
+    scheduleRead(target, key, range, () => readRange(target, key, range)).catch((e: unknown) => {
+      hasReadError ||= e instanceof TargetError && e.kind === "unavailable" && !e.isUnanswered;
+      return nullIfDamaged(e);
+    });
+  const bytes = await new PackReader(copies, run[0].rule?.copies)
+    .read({ id, record: await copies.records.get(id) }, readCopy)
+    // A read error, such as a bad sector, may spare most files. They must not wait for a thaw.
+    .catch((e: unknown) => hasReadError && isColdFailure(e) ? null : Promise.reject(e));
   if (bytes === null) return checked;
   for (const file of run) {
     const { at, length, sha256 } = pieceOf(file);

@@ -19,7 +19,7 @@ import type { Agent } from "../../agent.ts";
 import { lacksStamp } from "../../stored/state/origin.ts";
 import { UNSTAMPED } from "../../stored/state/queues.ts";
 import type { ScheduleRead } from "../read/fetch.ts";
-import { type Claimant, Recalls } from "./recalls.ts";
+import { type Claimant, Recalls, type Turn } from "./recalls.ts";
 import { NoRoomError } from "../space/room.ts";
 import { IN_MEMORY_BYTES } from "./stage_file.ts";
 import { type Outcome, outcome, type SurveyedFile } from "../../stored/copies/survey.ts";
@@ -32,6 +32,8 @@ const SMALL_AT_ONCE = 17;
 /** The most tasks that run at once and fetch more than `IN_MEMORY_BYTES` each. */
 const LARGE_AT_ONCE = 4;
 
+type Stage = (scheduleRead: ScheduleRead) => Promise<void>;
+
 export class StageScheduler {
   readonly #small = new FairSlots(SMALL_AT_ONCE);
   readonly #large = new FairSlots(LARGE_AT_ONCE);
@@ -42,21 +44,46 @@ export class StageScheduler {
   }
 
   /** Runs `stage`, which fetches about `bytes`. Returns its failure, or null on success. */
-  run(claimant: Claimant, bytes: number, stage: (scheduleRead: ScheduleRead) => Promise<void>) {
+  run(claimant: Claimant, bytes: number, stage: Stage): Promise<FsError | null> {
+    return this.#recalls.run((...how) => this.#attempt(claimant, bytes, stage, ...how), claimant);
+  }
+
+  /**
+   * Like `run`, for a task that reads several files at once. `startRest` must start a task for each
+   * file that is left, and resolve when these tasks have ended or wait for a cartridge. A turn on
+   * tape lasts until then, so that the same sweep serves these files. If other reads wait between
+   * the files, `stage` is skipped: only file by file can the tape serve them all in order.
+   */
+  runTogether(
+    claimant: Claimant,
+    bytes: number,
+    stage: Stage,
+    startRest: (failure: FsError | null) => Promise<unknown>,
+  ): Promise<void> {
+    return this.#recalls.run(async (scheduleRead, turn) => {
+      const failure = turn?.isOverlapped
+        ? null
+        : await this.#attempt(claimant, bytes, stage, scheduleRead, turn);
+      const started = startRest(failure);
+      if (turn !== null) await started;
+    }, claimant);
+  }
+
+  #attempt(
+    { user, isWaiter, signal }: Claimant,
+    bytes: number,
+    stage: Stage,
+    scheduleRead: ScheduleRead,
+    turn: Turn | null,
+  ): Promise<FsError | null> {
     const slots = bytes > IN_MEMORY_BYTES ? this.#large : this.#small;
-    const attempt = (scheduleRead: ScheduleRead): Promise<FsError | null> => {
+    const attempt = () => {
       this.agent.signal.throwIfAborted();
-      claimant.signal?.throwIfAborted();
+      signal?.throwIfAborted();
       return stage(scheduleRead).then(() => null, rethrowIfFatal);
     };
     // A task whose turn on tape has come takes no slot, so that the drive does not wait.
-    return this.#recalls.run(
-      (scheduleRead, isTurn) =>
-        isTurn
-          ? attempt(scheduleRead)
-          : slots.run(() => attempt(scheduleRead), claimant.user, claimant.isWaiter),
-      claimant,
-    );
+    return turn === null ? slots.run(attempt, user, isWaiter) : attempt();
   }
 }
 

@@ -8,6 +8,8 @@
 
 import { SM_SIZE } from "../../../format/constants.ts";
 import { ENOSPC } from "../../../format/errno.ts";
+import type { FsError } from "../../../fs/io/errors.ts";
+import { isColdFailure } from "../../base/errors.ts";
 import type { Agent } from "../../agent.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
 import { Allowances, type Settle } from "../read/allowances.ts";
@@ -17,7 +19,8 @@ import { spaceOfRun, stageRun } from "./run.ts";
 import { outcomeOfStaging, StageScheduler } from "./scheduler.ts";
 import { bytesLacking, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type SurveyedFile } from "../../stored/copies/survey.ts";
-import { thawFile } from "../read/thaw.ts";
+import type { ScheduleRead } from "../read/fetch.ts";
+import { orderThaw, thawFile } from "../read/thaw.ts";
 import type { FindUnqueued } from "../space/outlook.ts";
 import { NoRoomError, roomFor } from "../space/room.ts";
 import { type Waiters, WaiterService } from "./waiter_service.ts";
@@ -74,11 +77,9 @@ export class Stager {
     return admissions.map(async (admission) => {
       let result: Outcome | undefined;
       try {
-        const staged = await staging, one = await admission;
+        const rest = await staging, one = await admission;
         if ("result" in one) return one;
-        return result = staged.has(one.file)
-          ? outcome(one.file, "done")
-          : await this.#fetchAlone(agent, one, copies, options);
+        return result = await rest.get(one) ?? outcome(one.file, "done");
       } finally {
         // Keep the full charge if the file will be retried, later or after a restart of this agent.
         // The retry is not charged again.
@@ -108,27 +109,44 @@ export class Stager {
   }
 
   /**
-   * Stages several small files with one request, and returns those that were staged. Failures are
-   * ignored here, because the remaining files are then tried one by one.
+   * Stages several small files with one request, and returns the outcomes of those that are left.
+   * If the pack is cold, they all wait for one thaw. After any other failure, they are tried one by
+   * one.
    */
   async #fetchRun(
     agent: Agent,
     run: readonly Admitted[],
     copies: Copies,
     options: StageListOptions,
-  ) {
-    let staged = new Set<SurveyedFile>();
-    if (run.length < 2) return staged;
-    const files = run.map(({ file }) => file), bytes = spaceOfRun(files);
-    const holds = new Map(run.map((one) => [one.file, holding(one)]));
-    const attributesOf = (file: SurveyedFile) => holds.get(file)!;
+  ): Promise<Map<Admitted, Promise<Outcome>>> {
+    if (run.length < 2) {
+      return new Map(run.map((one) => [one, this.#fetchAlone(agent, one, copies, options)]));
+    }
+    const left = new Map(run.map((one) => [one.file, one])), files = [...left.keys()];
+    const bytes = spaceOfRun(files), rest = new Map<Admitted, Promise<Outcome>>();
+    const attributesOf = (file: SurveyedFile) => holding(left.get(file)!);
     const onData = () => options.signal?.throwIfAborted();
-    await this.#scheduler.run(claimantOf(options), bytes, async () => {
+    const stage = async (scheduleRead: ScheduleRead) => {
       using room = await roomFor(agent, null, bytes, () => Promise.resolve(bytes), options.isHeld);
-      staged = new Set(await stageRun(agent, files, copies, { room, onData, attributesOf }));
-    });
-    for (const one of run) if (staged.has(one.file)) one.fetched = one.file.info.size;
-    return staged;
+      const how = { room, scheduleRead, onData, attributesOf };
+      const staged = await stageRun(agent, files, copies, how).catch((e) => orderThaw(agent, e));
+      for (const file of staged) {
+        left.get(file)!.fetched = file.info.size;
+        left.delete(file);
+      }
+    };
+    const start = (one: Admitted, failure: FsError | null) =>
+      new Promise<unknown>((resolve) => {
+        const result = isColdFailure(failure)
+          ? outcomeOfStaging(agent, one.file, failure, false)
+          : this.#fetchAlone(agent, one, copies, options, () => resolve(null));
+        rest.set(one, result);
+        result.then(resolve, resolve);
+      });
+    const startRest = (failure: FsError | null) =>
+      Promise.all(left.values().map((one) => start(one, failure)));
+    await this.#scheduler.runTogether(claimantOf(run[0], options), bytes, stage, startRest);
+    return rest;
   }
 
   async #fetchAlone(
@@ -136,6 +154,7 @@ export class Stager {
     one: Admitted,
     copies: Copies,
     options: StageListOptions,
+    onTape = () => {},
   ): Promise<Outcome> {
     const { file } = one, { signal, isHeld = false } = options;
     const onData = (bytes: number) => {
@@ -147,7 +166,7 @@ export class Stager {
     // further files would fail too. The caller can then stage the files without such attributes.
     if (refusal && refusal.errno === ENOSPC) throw refusal;
     const failure = refusal || await this.#scheduler.run(
-      claimantOf(options),
+      { ...claimantOf(one, options), onTape },
       file.info.offlineBlocks * SM_SIZE,
       (scheduleRead) =>
         stageFile(agent, file, copies, { scheduleRead, onData, isHeld })
@@ -158,8 +177,8 @@ export class Stager {
   }
 }
 
-const claimantOf = ({ user, signal }: StageListOptions): Claimant => (
-  { user, isWaiter: false, ...signal && { signal } }
+const claimantOf = ({ isFollowed }: FileToStage, { user, signal }: StageListOptions): Claimant => (
+  { user, isWaiter: false, isFollowed, ...signal && { signal } }
 );
 
 const holding = ({ file, hold }: FileToStage): [string, string][] =>
