@@ -41,6 +41,8 @@ export interface CleanData {
   put(blkno: number, grant: number, page: Uint8Array): void;
 }
 
+const never = (): boolean => false;
+
 /**
  * The memory of sixteen neighbouring blocks. The masks `held` and `dirty` have one bit for each
  * block.
@@ -58,6 +60,8 @@ class Chunk {
    * The `refreshGen` of the file's lock, with which the block `kept` is tagged in the clean cache.
    */
   keptGrant = 0;
+  /** Says whether the block `kept` is still worth caching when it has been written. */
+  isKeptWanted: () => boolean = never;
 
   constructor(readonly first: number, public memory: Uint8Array) {}
 
@@ -180,12 +184,13 @@ export class DirtyData {
 
   /**
    * Asks for a dirty block to move to the clean cache once it is written, because it will probably
-   * be changed again.
+   * be changed again. The block moves only if `isWanted` returns true at that time.
    */
-  keep(blkno: number, grant: number): void {
+  keep(blkno: number, grant: number, isWanted: () => boolean): void {
     const chunk = this.#chunkOf(blkno);
     chunk.kept = blkno - chunk.first;
     chunk.keptGrant = grant;
+    chunk.isKeptWanted = isWanted;
   }
 
   /** Undoes `keep`, when a write has extended the file to the block's end or beyond. */
@@ -318,7 +323,7 @@ export class DirtyData {
     forEachRun(mask, (from, count) => this.#clean.forget(first + from, count));
     chunk.held &= ~mask;
     if (kept < 0 || (mask >> kept & 1) === 0) return;
-    this.#clean.put(first + kept, chunk.keptGrant, chunk.pages(kept, 1));
+    if (chunk.isKeptWanted()) this.#clean.put(first + kept, chunk.keptGrant, chunk.pages(kept, 1));
     chunk.kept = -1;
   }
 

@@ -48,6 +48,8 @@ export interface Payload {
    * `DIRECT_BYTES`.
    */
   readonly direct: boolean;
+  /** True for O_APPEND. */
+  readonly append?: boolean;
 }
 
 /** While gathering, suspends the operation if the write-behind cache is full. */
@@ -166,7 +168,7 @@ export class Placement {
       assert(at < stop, "a write mapped blocks that it has no data for");
       if (at < pos || at + SM_SIZE > stop) {
         const from = Math.max(at, pos), to = Math.min(at + SM_SIZE, stop);
-        this.#partialPage(b++, blkno, run.fresh).set(
+        this.#partialPage(b++, blkno, run.fresh, payload).set(
           data.subarray(from - pos, to - pos),
           from - at,
         );
@@ -182,7 +184,7 @@ export class Placement {
    * Returns the write-behind page of a block that the write covers only partly. The page is filled
    * with the block's old contents, or with zeros.
    */
-  #partialPage(block: number, blkno: number, fresh: boolean): Uint8Array {
+  #partialPage(block: number, blkno: number, fresh: boolean, payload: Payload): Uint8Array {
     const { dirtyData, scratch } = this.#fs, wasDirty = dirtyData.has(blkno);
     if (wasDirty && fresh) throw usedTwice(blkno);
     const page = dirtyData.edit(blkno);
@@ -190,7 +192,10 @@ export class Placement {
     // each time.
     const end = (block + 1) * SM_SIZE;
     if (this.#h.inode.size < end && this.#pos + this.#bytes >= end) dirtyData.unkeep(blkno);
-    else if (this.#pos > 0) dirtyData.keep(blkno, this.#h.lock.refreshGen);
+    else if (this.#pos > 0) {
+      const isWanted = expectsWrites(this.#fs, this.#h.ino, payload.append === true);
+      dirtyData.keep(blkno, this.#h.lock.refreshGen, isWanted);
+    }
     if (wasDirty) return page;
     if (fresh) return page.fill(0);
     page.set(block === this.#first ? scratch.headPage : scratch.tailPage);
@@ -198,6 +203,14 @@ export class Placement {
     return page.fill(0, Math.max(0, this.#h.inode.size - block * SM_SIZE));
   }
 }
+
+/**
+ * Returns a test of whether the file is likely to be written again: it is still open, or it is a log
+ * that programs open for each append. The last blocks of other files, such as those that tar has
+ * extracted, would each occupy a whole chunk of the clean cache for nothing.
+ */
+const expectsWrites = ({ refs }: Fs, ino: number, isAppend: boolean) => (): boolean =>
+  isAppend || refs.openCount(ino) > 0;
 
 const usedTwice = (blkno: number) =>
   new CorruptError(`data block ${blkno} is in use, but was said to be free; run fsck`);

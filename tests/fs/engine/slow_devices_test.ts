@@ -417,9 +417,22 @@ Deno.test("a deferred write that fails is logged, and reported once by fsync and
 
 Deno.test("a stream of unaligned writes leaves only its last block in the cache", async () => {
   const { m, ino } = await mounted();
+  m.fs.refs.open(ino);
   for (let i = 0; i < 8; i++) await put(m, ino, i * 100_000, filled(100_000, 1));
   await m.sync();
   assert.equal(m.fs.dataCache.blocks, 1);
+});
+
+Deno.test("files that were written in pieces and closed leave nothing in the cache", async () => {
+  const { m } = await mounted();
+  for (let i = 0; i < 20; i++) {
+    const ino = await newFile(m, `extracted ${i}`);
+    m.fs.refs.open(ino);
+    for (const offset of [0, 10_240]) await put(m, ino, offset, filled(10_000, i));
+    m.fs.refs.release(ino);
+  }
+  await m.sync();
+  assert.equal(m.fs.dataCache.blocks, 0);
 });
 
 Deno.test("a log that is appended to and synced is not read back", async () => {
@@ -429,6 +442,7 @@ Deno.test("a log that is appended to and synced is not read back", async () => {
   for (let i = 0; i < 20; i++) await put(m, ino, 0, filled(700, 1), { append: true, sync: true });
   assert.equal(cluster.data.reads, before);
   same(await get(m, ino, 0, MIB), filled(14_001, 1));
+  m.fs.refs.open(ino);
   for (let i = 0; i < 5; i++) await put(m, ino, 3584, filled(512, i), { sync: true });
   const read = cluster.data.reads;
   await put(m, ino, 3584, filled(512, 1), { sync: true });
