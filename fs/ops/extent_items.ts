@@ -17,9 +17,9 @@ import {
   TYPE_DATA_EXTENT,
 } from "../../format/constants.ts";
 import { DataExtentVal, extentKey, lastInodeKey } from "../../format/items.ts";
-import type { Key } from "../../format/key.ts";
 import { assert, CorruptError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
+import type { Item } from "../engine/item.ts";
 import { type Device, reaches } from "../io/device.ts";
 import type { InodeHandle } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
@@ -28,6 +28,7 @@ import { type Extent, ExtentMap, MAX_BLOCK } from "./extents.ts";
 const KNOWN_FLAGS = SEF_OFFLINE | SEF_UNWRITTEN;
 /** A reusable buffer for the value of a new item. The item cache copies it. */
 const NEW_VALUE = DataExtentVal.alloc();
+const NEW_BYTES = NEW_VALUE.bytes;
 
 /** While gathering, returns the inode's first extent that contains or follows `block`, or null. */
 export function nextExtent(op: Op, fs: Fs, h: InodeHandle, block: number): Extent | null {
@@ -38,7 +39,7 @@ export function nextExtent(op: Op, fs: Fs, h: InodeHandle, block: number): Exten
     extentKey(h.ino, block, 0),
     lastInodeKey(h.ino, TYPE_DATA_EXTENT),
   );
-  return item === null ? null : decodeExtent(item.key, item.val, fs.data);
+  return item === null ? null : decodeExtent(item, fs.data);
 }
 
 /**
@@ -46,11 +47,14 @@ export function nextExtent(op: Op, fs: Fs, h: InodeHandle, block: number): Exten
  * out, and for blocks outside the file data area of `dev`, so that a damaged extent cannot read,
  * write or free them.
  */
-export function decodeExtent(key: Key, val: Uint8Array, dev: Device): Extent {
-  if (val.length !== DataExtentVal.SIZE) {
-    throw new CorruptError(`data extent ${key}: value of ${val.length} bytes`);
+export function decodeExtent(
+  { key, view, off, length }: Pick<Item, "key" | "view" | "off" | "length">,
+  dev: Device,
+): Extent {
+  if (length !== DataExtentVal.SIZE) {
+    throw new CorruptError(`data extent ${key}: value of ${length} bytes`);
   }
-  const extent = DataExtentVal.at(val), { flags } = extent;
+  const extent = new DataExtentVal(view, off), { flags } = extent;
   if ((key.secondHi | key.thirdHi | extent.v.getUint32(extent.o + 4, true)) >>> 21 === 0) {
     const end = key.second, len = key.third, { blkno } = extent;
     const possible = end <= MAX_BLOCK && len > 0 && len <= end + 1 && key.fourth === 0 &&
@@ -91,7 +95,7 @@ export class FileExtents extends ExtentMap {
     for (;;) {
       const item = fs.items.next(op, h.lock, key, lastKey);
       if (item === null) break;
-      const e = decodeExtent(item.key, item.val, fs.data);
+      const e = decodeExtent(item, fs.data);
       const before = this.#extents.at(-1);
       if (before !== undefined && before.start + before.len > e.start) {
         throw new CorruptError(`inode ${h.ino}: extents at blocks ${before.start} and ${e.start}`);
@@ -141,11 +145,10 @@ export class FileExtents extends ExtentMap {
     while (i > 0 && this.#extents[i - 1]!.start > start) i--;
     this.#extents.splice(i, 0, e);
     this.#countReserved(e, 1);
-    const val = NEW_VALUE;
-    val.blkno = blkno;
-    val.flags = flags;
+    NEW_VALUE.blkno = blkno;
+    NEW_VALUE.flags = flags;
     const key = extentKey(this.#h.ino, start + len - 1, len);
-    this.#fs.items.create(this.#op, this.#h.lock, key, val.bytes);
+    this.#fs.items.create(this.#op, this.#h.lock, key, NEW_BYTES);
   }
 
   #countReserved({ start, len, flags }: Extent, sign: 1 | -1): void {

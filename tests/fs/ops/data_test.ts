@@ -103,7 +103,8 @@ function checkData(cluster: LocalCluster): void {
     if (key.type === TYPE_INODE) inodes.set(key.first, Inode.read(val, 2));
     if (key.type !== TYPE_DATA_EXTENT) continue;
     const list = extents.get(key.first) ?? [];
-    list.push(decodeExtent(key, val, cluster.data));
+    const item = { key, view: new DataView(val.buffer), off: val.byteOffset, length: val.length };
+    list.push(decodeExtent(item, cluster.data));
     extents.set(key.first, list);
   }
   for (const [ino, inode] of inodes) {
