@@ -39,6 +39,7 @@ import { MAP_BYTES } from "../../format/writer_maps.ts";
 import { FsError } from "../io/errors.ts";
 import { shortLived } from "../io/short_lived.ts";
 import { addressOf } from "../sys/libc.ts";
+import { SpareBuffers } from "./buffers.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 import { findOpenForWriting } from "./open_for_writing.ts";
 import type { InodeCalls } from "./single_calls.ts";
@@ -187,11 +188,7 @@ async function measure(root: Descriptor, inos: number[]): Promise<(MeasuredInode
     .map(({ error, info, allocation }) => error ?? Object.assign(info!, { allocation }));
 }
 
-/**
- * Output buffers for reuse. Most calls describe one inode, and allocating a buffer for each call
- * would cause full garbage collections.
- */
-const spareBuffers: Uint8Array[] = [], SPARE_BUFFERS = 16;
+const outputsOfDescribe = new SpareBuffers(16), inputsOfChange = new SpareBuffers(1);
 
 async function readRecords(root: Descriptor, inos: number[], flags: number) {
   const all = inos.map((ino) =>
@@ -215,9 +212,8 @@ async function readRecords(root: Descriptor, inos: number[], flags: number) {
   for (let open = all; open.length > 0;) {
     const input = writer(open.length * REQUEST_BYTES);
     for (const { ino, from } of open) input.u64(ino).cursor(from);
-    const bytes = MAX_RECORD_BYTES + open.length * RECORD_BYTES, used = spareBuffers.pop();
-    const buffer = used && used.length >= bytes ? used : new Uint8Array(bytes);
-    const room = buffer.subarray(0, bytes);
+    using lent = outputsOfDescribe.lend(MAX_RECORD_BYTES + open.length * RECORD_BYTES);
+    const room = lent.bytes;
     const { result, out } = await call(root, IOC_DESCRIBE_INODES, open.length, input, room, flags);
     for (let n = 0; n < result; n++) {
       const one = open[out.u32()];
@@ -234,7 +230,6 @@ async function readRecords(root: Descriptor, inos: number[], flags: number) {
       }
       one.from = out.cursor();
     }
-    if (spareBuffers.length < SPARE_BUFFERS) spareBuffers.push(buffer);
     open = open.filter(({ error, from }) => error === null && from.list !== END);
   }
   return all;
@@ -318,7 +313,8 @@ async function change(
   changes: InodeChange[],
   seesWriters: boolean,
 ): Promise<(FsError | null)[]> {
-  const input = writer(changes.reduce((sum, one) => sum + bytesOfChange(one), 0));
+  using lent = inputsOfChange.lend(changes.reduce((sum, one) => sum + bytesOfChange(one), 0));
+  const input = new BatchWriter(lent.bytes);
   for (const one of changes) {
     const { ino, release, range, stage, freeBehindEnd, set = [], remove = [] } = one;
     const unlessAdded = seesWriters ? one.unlessAdded : undefined;

@@ -13,7 +13,8 @@
 import { MAX_BATCH_FILE_BYTES } from "../../../format/ioctl_batch.ts";
 import type { InodeChange } from "../../../fs/live/volume.ts";
 import { isColdFailure, nullIfDamaged, TargetError } from "../../base/errors.ts";
-import { readRange } from "../../base/target.ts";
+import { SpareBuffers } from "../../../fs/live/buffers.ts";
+import { filledFrom } from "../../base/target.ts";
 import type { Copies } from "../../stored/copies/copies.ts";
 import type { CopyLocation } from "../../stored/copies/listing.ts";
 import { PackReader } from "../../stored/copies/pack_reader.ts";
@@ -29,6 +30,7 @@ import type { Room } from "../space/room.ts";
 
 export const RUN_FILES = 512;
 const RUN_BYTES = 2 << 20;
+const buffers = new SpareBuffers(4);
 /**
  * The largest gap between two files of a run. It is large enough for a file's tar headers, but not
  * much larger, because unwanted bytes are billed too.
@@ -105,7 +107,8 @@ export async function stageRun(
     onData?.(bytes);
     agent.monitor.done.staged.bytes += bytes;
   };
-  const checked = await (isLone ? search : read)(run, copies, count, scheduleRead);
+  using lent = buffers.lend(RUN_BYTES);
+  const checked = await (isLone ? search : read)(run, copies, count, scheduleRead, lent.bytes);
   const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
   const changes = Array.from(checked, ([file, data]): InodeChange => ({
     ino: file.info.ino,
@@ -126,8 +129,9 @@ async function search(
   copies: Copies,
   count: OnRunData,
   scheduleRead: ScheduleRead,
+  into: Uint8Array,
 ): Promise<Checked> {
-  const data = new Uint8Array(file.info.size);
+  const data = into.subarray(0, file.info.size);
   await fetcherOf(copies, file, scheduleRead).fetch(pieceOf(file), async (fetched) => {
     let at = 0;
     for await (const part of fetched.data) {
@@ -145,15 +149,18 @@ async function read(
   copies: Copies,
   count: OnRunData,
   scheduleRead: ScheduleRead,
+  into: Uint8Array,
 ): Promise<Checked> {
   const { pack: id, at: offset } = pieceOf(run[0]), last = pieceOf(run.at(-1)!);
   const range = { offset, length: last.at + last.length - offset }, checked: Checked = new Map();
   let hasReadError = false;
-  const readCopy = ({ target, key }: CopyLocation) =>
-    scheduleRead(target, key, range, () => readRange(target, key, range)).catch((e: unknown) => {
+  const readCopy = ({ target, key }: CopyLocation) => {
+    const fill = () => filledFrom(target.read(key, { range }), into);
+    return scheduleRead(target, key, range, fill).catch((e: unknown) => {
       hasReadError ||= e instanceof TargetError && e.kind === "unavailable" && !e.isUnanswered;
       return nullIfDamaged(e);
     });
+  };
   const bytes = await new PackReader(copies, run[0].rule?.copies)
     .read({ id, record: await copies.records.get(id) }, readCopy)
     // A read error, such as a bad sector, may spare most files. They must not wait for a thaw.
