@@ -4,9 +4,9 @@
  * release) on each file, and passes the offline files to the stager's plan (stage/plan.ts). Each
  * round counts the progress from scratch, so any process can take over at any moment.
  *
- * A process that has just gathered the list itself already knows where the small offline files are
- * in the packs. Its first round passes these files to the plan without reading their inodes, and
- * each gets its hold in the same change that stages it.
+ * While a request belongs to the process that made it, each small offline file gets its hold in the
+ * same change that stages it. Unless the archive has tapes, that process also knows where these
+ * files are in the packs, so its first round passes them to the plan without reading their inodes.
  *
  * Invariant: a request is done only after a round in which each file either had a recorded outcome
  * (a note, see list.ts), was staged, or was found online with its hold set.
@@ -28,6 +28,7 @@ import {
 } from "../../stored/copies/survey.ts";
 import type { PositionedFile, StageListEntry, StageTerms } from "../../transfer/stage/plan.ts";
 import { queueing } from "../../transfer/stage/queue.ts";
+import { smallPieceOf } from "../../transfer/stage/run.ts";
 import type { Stager } from "../../transfer/stage/stager.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import {
@@ -219,7 +220,8 @@ export class Serving {
       files.map((file) => [file.info.ino, file]),
     );
     for (const { ino, error } of unreadable) found.set(ino, error);
-    const unheld = files.map(({ info }) => info).filter(({ xattrs }) => !xattrs.has(this.#hold));
+    const unheld = files.filter((file) => owner === undefined || smallPieceOf(file) === null)
+      .map(({ info }) => info).filter(({ xattrs }) => !xattrs.has(this.#hold));
     const versions = new Map(entries.map(({ ino, version }) => [ino, version]));
     await changeAll(
       agent.volume,

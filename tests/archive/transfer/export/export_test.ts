@@ -131,6 +131,25 @@ test("each pack takes one request, and the others' are not read", async (place) 
   }
 });
 
+test("the small files of several runs share one request and few searches", async (place) => {
+  const s = await Scene.begin();
+  s.policy = { ...s.policy, packBytes: 4 * MIB };
+  for (let i = 0; i < 300; i++) s.disk.put(`d${i % 7}/${i}`, s.bytes(10));
+  await s.run();
+  for (const form of FORMS) {
+    let requests = 0, searches = 0;
+    const env = s.env({ step: (what) => void (requests += Number(/read packs/.test(what))) });
+    // Only the search for a copy hashes a stream.
+    const begin: typeof env.hashers.begin = (how) => (searches++, env.hashers.begin(how));
+    assert.deepEqual(
+      await exported(place, { ...env, hashers: { ...env.hashers, begin } }, form),
+      [],
+    );
+    assert.deepEqual(place.listing(), listingOf(s.disk));
+    assert.ok(requests === 1 && searches < 100, `${form}: ${requests} ${searches}`);
+  }
+});
+
 test("each cartridge is loaded once and read forward", async (place) => {
   await using site = await TapeSite.begin({ capacity: 6 * MIB });
   site.set({ chunkBytes: 16 * BLOCK, packBytes: MIB });

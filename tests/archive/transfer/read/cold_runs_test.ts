@@ -1,6 +1,7 @@
 /** Runs of small files from a cold class and from tape: their requests, thaws and loads. */
 
 import assert from "node:assert/strict";
+import { stageFiles } from "../../../../archive/agent/commands.ts";
 import { TargetError } from "../../../../archive/base/errors.ts";
 import { Rig } from "../../agent/rig.ts";
 import { userOf } from "../../service/requests/asking.ts";
@@ -84,6 +85,24 @@ Deno.test("tape: a run takes one request, and a slow volume costs no further loa
   for (const file of files) file.reads();
   // Each cartridge has three batches, and a full batch is too long for one run.
   assert.deepEqual([reads.length, ...motion()], [10, [1, 1], 0]);
+});
+
+Deno.test("tape: `stage` describes each file three times, and changes it twice", async () => {
+  await using scene = await onTape(50);
+  const { site, files } = scene, archive = await site.archive(), { volume } = archive;
+  const inos = new Set(files.map(({ ino }) => ino)),
+    described: number[] = [],
+    changed: number[] = [];
+  const counting: typeof volume = {
+    ...volume,
+    describe: (all) => (described.push(...all), volume.describe(all)),
+    change: (all) => (changed.push(...all.map(({ ino }) => ino)), volume.change(all)),
+  };
+  await stageFiles({ ...archive, volume: counting }, [1], { wait: false, dryRun: false }, () => {});
+  for (const file of files) file.reads();
+  // The descriptions show that all files fit, where each lies on tape, and its state in its turn.
+  const counts = [described, changed].map((all) => all.filter((ino) => inos.has(ino)).length);
+  assert.deepEqual(counts, [300, 200]);
 });
 
 Deno.test("tape: a file that drops out of its run costs no further load", async () => {
