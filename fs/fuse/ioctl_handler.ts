@@ -77,7 +77,7 @@ function unopenedInodes({ fs, cache, times, freshOffline }: ServeContext): Unope
       try {
         await cache.withoutPages(ino, release);
       } finally {
-        await cache.flush(ino);
+        await cache.drop(ino);
         // If the kernel forgot the inode during the release, discard its cache state now. The
         // FORGET handler did not, because the release was still using the inode.
         if (fs.refs.lookupCount(ino) === 0 && fs.refs.openCount(ino) === 1) cache.unused(ino);

@@ -101,7 +101,7 @@ export class KernelCache {
    * next such open keeps the pages if it finds the same version.
    */
   readonly #versions = new Map<number, number>();
-  /** The inodes that have had a page filled since `#drop` last dropped all their pages. */
+  /** The inodes that have had a page filled since `drop` last dropped all their pages. */
   readonly #filled = new Set<number>();
   /**
    * Inodes that may have dirty pages or write-outs under way, because pages were filled under the
@@ -216,7 +216,7 @@ export class KernelCache {
     if (!opensForWriting(flags)) {
       return this.#kernel.mapsDirectIo || !this.mayBeDirty(ino) ? null : this.#pages.drop(ino);
     }
-    return this.#newlyWritable.delete(ino) ? this.#drop(ino) : this.#emptying.get(ino) ?? null;
+    return this.#newlyWritable.delete(ino) ? this.drop(ino) : this.#emptying.get(ino) ?? null;
   }
 
   /** Called when the kernel releases a file handle that was opened with `flags`. */
@@ -448,8 +448,11 @@ export class KernelCache {
     return dropped;
   }
 
-  /** Drops all pages of the file. Returns null if it has none. */
-  #drop(ino: number): Promise<void> | null {
+  /**
+   * Drops all pages of the file. Returns null if it has none. Unlike `flush`, it records that the
+   * pages are gone, so that later flushes need not ask the kernel.
+   */
+  drop(ino: number): Promise<void> | null {
     this.#versions.delete(ino);
     if (!this.#filled.delete(ino) && !this.#emptying.has(ino)) return null;
     const yields = this.#yields.get(ino);
@@ -528,14 +531,14 @@ export class KernelCache {
 
   async #dropAll(inos: readonly number[]): Promise<void> {
     await this.#notifier.answered();
-    await Promise.all(inos.map((ino) => this.#drop(ino)));
+    await Promise.all(inos.map((ino) => this.drop(ino)));
   }
 
   async #forgetAll(open: readonly number[], idle: readonly number[]): Promise<void> {
     await this.#notifier.answered();
     await Promise.all([
       this.#forgetIdle(idle),
-      ...open.map((ino) => this.#drop(ino) ?? this.#notifier.attributesGone(ino)),
+      ...open.map((ino) => this.drop(ino) ?? this.#notifier.attributesGone(ino)),
     ]);
   }
 
@@ -547,7 +550,7 @@ export class KernelCache {
     if (this.#kernel.prunes) await this.#notifier.prune(inos);
     for (const ino of inos) {
       if (!this.#refs.isUsed(ino)) continue;
-      const gone = this.#drop(ino) ?? this.#notifier.invalidateAttributes(ino);
+      const gone = this.drop(ino) ?? this.#notifier.invalidateAttributes(ino);
       if (gone) await gone;
     }
   }

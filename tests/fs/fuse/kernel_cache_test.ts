@@ -25,3 +25,19 @@ Deno.test("two opens for writing that end together both wait until the older pag
   await Promise.all(waits);
   assert.equal(drops, 1);
 });
+
+Deno.test("after a drop, a flush asks the kernel only if a page was filled again", async () => {
+  let drops = 0;
+  const notifier = { dropPages: () => Promise.resolve(void drops++) }, writeOuts = { filled() {} };
+  const cache = new KernelCache(
+    { notifier, kernel: newestKernel(), writeOuts } as unknown as KernelCacheParts,
+  );
+  cache.filledByRead(INO, { from: 0, to: 4096 }, LOCK_READ);
+  const answer = cache.fillWaits(INO, 4096, 4096);
+  await cache.drop(INO);
+  assert.equal(cache.flush(INO), null);
+  answer();
+  drops = 0;
+  await cache.flush(INO);
+  assert.equal(drops, 1);
+});
