@@ -13,7 +13,32 @@ import { requestCommands, SERVER } from "./archive/request_commands.ts";
 import { serveCommands } from "./archive/serve_commands.ts";
 import { exitOnUncaughtErrors } from "./archive/uncaught.ts";
 import { type Command, type CommandSpec, UsageError } from "./terminal/command.ts";
+import { lazyImports } from "./terminal/lazy.ts";
 import { respell } from "./terminal/spellings.ts";
+
+const lazy = lazyImports(import.meta);
+const loadCatalog = lazy<typeof import("./archive/catalog.ts")>("./archive/catalog.ts");
+const loadCompare = lazy<typeof import("./archive/compare.ts")>("./archive/compare.ts");
+const loadExport = lazy<typeof import("./archive/export.ts")>("./archive/export.ts");
+const loadFiles = lazy<typeof import("./archive/files.ts")>("./archive/files.ts");
+const loadImport = lazy<typeof import("./archive/import.ts")>("./archive/import.ts");
+const loadInit = lazy<typeof import("./archive/init.ts")>("./archive/init.ts");
+const loadLog = lazy<typeof import("./archive/log.ts")>("./archive/log.ts");
+const loadMount = lazy<typeof import("./archive/mount.ts")>("./archive/mount.ts");
+const loadPage = lazy<typeof import("./archive/page/command.ts")>("./archive/page/command.ts");
+const loadPin = lazy<typeof import("./archive/pin.ts")>("./archive/pin.ts");
+const loadReclaim = lazy<typeof import("./archive/reclaim.ts")>("./archive/reclaim.ts");
+const loadRecoverConfig = lazy<typeof import("./archive/recover_config.ts")>(
+  "./archive/recover_config.ts",
+);
+const loadRehearse = lazy<typeof import("./archive/rehearse.ts")>("./archive/rehearse.ts");
+const loadRun = lazy<typeof import("./archive/run.ts")>("./archive/run.ts");
+const loadStatus = lazy<typeof import("./archive/status.ts")>("./archive/status.ts");
+const loadTape = lazy<typeof import("./archive/tape.ts")>("./archive/tape.ts");
+const loadTop = lazy<typeof import("./archive/top.ts")>("./archive/top.ts");
+const loadUpgrade = lazy<typeof import("./archive/upgrade.ts")>("./archive/upgrade.ts");
+const loadUserStatus = lazy<typeof import("./archive/user_status.ts")>("./archive/user_status.ts");
+const loadVerify = lazy<typeof import("./archive/verify.ts")>("./archive/verify.ts");
 
 const DRY_RUN = ["-n, --dry-run", "show what would be done, and change nothing"] as const;
 const RECURSIVE = ["-r, --recursive", "take all files below directories"] as const;
@@ -75,10 +100,10 @@ function agentCommands(c: Command, perform: Perform): void {
     )
     .option("--format <number>", "of a new archive: 1 or 2 for older agents (default: 3)")
     .option(...DRY_RUN)
-    .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
+    .action((o) => perform(async (r) => (await loadInit()).init(r, o)));
   c.command("upgrade").description("Bring the archive to format 3, which older agents refuse")
     .option(...DRY_RUN)
-    .action((o) => perform(async (r) => (await import("./archive/upgrade.ts")).upgradeAll(r, o)));
+    .action((o) => perform(async (r) => (await loadUpgrade()).upgradeAll(r, o)));
   c.command("run").description("Run the agent, which copies, releases and stages by itself")
     .option("--once", "copy what is due, release, write a restore point and exit")
     .option(
@@ -88,7 +113,7 @@ function agentCommands(c: Command, perform: Perform): void {
     .action(({ once, stageOnly = false }) => {
       if (once && stageOnly) throw new UsageError("--once and --stage-only exclude each other");
       return perform(async (r) => {
-        const { onePass, serve } = await import("./archive/run.ts");
+        const { onePass, serve } = await loadRun();
         await (once ? onePass(r) : serve(r.options.config, stageOnly));
       });
     });
@@ -101,14 +126,13 @@ function watchCommands(c: Command, perform: Perform): void {
       "-n, --iterations <count>",
       "end after so many updates; default: 1, unless on a terminal",
     )
-    .action((o) => perform(async (r) => (await import("./archive/top.ts")).top(r, o)));
+    .action((o) => perform(async (r) => (await loadTop()).top(r, o)));
   c.command("log").description("Show the recent failures of all agents, and what became of them")
     .option("--since <time>", 'only from then on: yesterday, "12h ago", "2026-03-01 18:00"')
-    .action((o) => perform(async (r) => (await import("./archive/log.ts")).log(r, o)));
+    .action((o) => perform(async (r) => (await loadLog()).log(r, o)));
 }
 
 function fileCommands(c: Command, perform: Perform): void {
-  const files = () => import("./archive/files.ts");
   c.command("status").description("Show the state of the archive, or of files and trees")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
     .option("--space", "say what holds the data device, however full it is")
@@ -117,15 +141,12 @@ function fileCommands(c: Command, perform: Perform): void {
       if (o.space && paths.length > 0) throw new UsageError("--space takes no paths: use du");
       if (o.server !== undefined) {
         if (paths.length === 0) throw new UsageError("--server needs paths");
-        const work: Work = async (r) =>
-          (await import("./archive/user_status.ts")).remoteStatus(r, paths, o.server!);
+        const work: Work = async (r) => (await loadUserStatus()).remoteStatus(r, paths, o.server!);
         return perform(work, work);
       }
       return perform(
-        async (r) => (await import("./archive/status.ts")).status(r, paths, o),
-        paths.length === 0
-          ? refuseUser
-          : async (r) => (await import("./archive/user_status.ts")).status(r, paths),
+        async (r) => (await loadStatus()).status(r, paths, o),
+        paths.length === 0 ? refuseUser : async (r) => (await loadUserStatus()).status(r, paths),
       );
     });
   for (const [verb, description, wait] of FILE_COMMANDS) {
@@ -136,7 +157,7 @@ function fileCommands(c: Command, perform: Perform): void {
     }
     sub.action((paths, o) => {
       requirePaths(paths, o);
-      return perform(async (r) => (await files()).act(r, verb, paths, o));
+      return perform(async (r) => (await loadFiles()).act(r, verb, paths, o));
     });
   }
   c.command("compare").description(
@@ -150,14 +171,13 @@ function fileCommands(c: Command, perform: Perform): void {
     )
     .option(...SERVER)
     .action((original, path, o) => {
-      const work: Work = async (r) =>
-        (await import("./archive/compare.ts")).compare(r, original, path, o);
+      const work: Work = async (r) => (await loadCompare()).compare(r, original, path, o);
       return perform(work, work);
     });
   c.command("rescan").description("Apply changed rules to all files; it may order thaws").option(
     ...DRY_RUN,
   )
-    .action((o) => perform(async (r) => (await files()).rescanAll(r, o)));
+    .action((o) => perform(async (r) => (await loadFiles()).rescanAll(r, o)));
   c.command("verify").description("Check the copies of files or trees, and repair the bad ones")
     .argument("[path...]", "default: all").option(
       RECURSIVE[0],
@@ -170,12 +190,11 @@ function fileCommands(c: Command, perform: Perform): void {
       if (o.repair && !o.online) {
         throw new UsageError("--repair needs --online; bad copies are repaired without it");
       }
-      return perform(async (r) => (await import("./archive/verify.ts")).verifyPaths(r, paths, o));
+      return perform(async (r) => (await loadVerify()).verifyPaths(r, paths, o));
     });
 }
 
 function pinCommands(c: Command, perform: Perform): void {
-  const pins = () => import("./archive/pin.ts");
   c.command("pin").description("Keep files or trees online, and have the agent stage them")
     .argument("[path...]")
     .option("--for <duration>", 'such as 30d or "2 weeks"; default: no end')
@@ -193,23 +212,22 @@ function pinCommands(c: Command, perform: Perform): void {
       if (o.list && (o.for ?? o.until ?? o.filesFrom ?? o.wait) !== undefined) {
         throw new UsageError("--list excludes --for, --until, --files-from and --wait");
       }
-      if (o.list) return perform(async (r) => (await pins()).showPins(r, paths));
+      if (o.list) return perform(async (r) => (await loadPin()).showPins(r, paths));
       requirePaths(paths, o);
-      return perform(async (r) => (await pins()).pinPaths(r, paths, o));
+      return perform(async (r) => (await loadPin()).pinPaths(r, paths, o));
     });
   c.command("unpin").description("Let pinned files or trees be released again")
     .argument("[path...]").option(...FILES_FROM)
     .option(RECURSIVE[0], "also remove the pins below directories").option(...DRY_RUN)
     .action((paths, o) => {
       requirePaths(paths, o);
-      return perform(async (r) => (await pins()).unpinPaths(r, paths, o));
+      return perform(async (r) => (await loadPin()).unpinPaths(r, paths, o));
     });
 }
 
 function catalogCommands(c: Command, perform: Perform): void {
-  const catalog = () => import("./archive/catalog.ts");
   c.command("versions").description("List the archived versions of a path").argument("<path>")
-    .action((path) => perform(async (r) => (await catalog()).versions(r, path)));
+    .action((path) => perform(async (r) => (await loadCatalog()).versions(r, path)));
   c.command("restore").description("Bring back deleted files, old versions or a lost volume")
     .argument("[path...]")
     .option("--all", "the whole volume")
@@ -247,11 +265,11 @@ function catalogCommands(c: Command, perform: Perform): void {
       if (o.deleted && (o.all || (o.at ?? o.from) !== undefined)) {
         throw new UsageError("--deleted excludes --all, --at and --from");
       }
-      return perform(async (r) => (await catalog()).restorePaths(r, paths, o));
+      return perform(async (r) => (await loadCatalog()).restorePaths(r, paths, o));
     });
   c.command("adopt").description("Make this volume the owner of the targets, after a restore")
     .option(...DRY_RUN)
-    .action((o) => perform(async (r) => (await catalog()).adoptTargets(r, o)));
+    .action((o) => perform(async (r) => (await loadCatalog()).adoptTargets(r, o)));
   c.command("recover-config").description("Print the configuration that a target has stored")
     .option("--directory <path>", "of the target; default: the targets of the configuration")
     .option("--s3 <url>", "of the target, if that is a bucket")
@@ -264,9 +282,7 @@ function catalogCommands(c: Command, perform: Perform): void {
     )
     .option("--compress", "the target is compressed")
     .option("--number <number>", "an earlier configuration; default: the last")
-    .action((o) =>
-      perform(async (r) => (await import("./archive/recover_config.ts")).recoverConfig(r, o))
-    );
+    .action((o) => perform(async (r) => (await loadRecoverConfig()).recoverConfig(r, o)));
 }
 
 function importCommand(c: Command, perform: Perform): void {
@@ -294,9 +310,7 @@ function importCommand(c: Command, perform: Perform): void {
     .option("--virtual-hosted", "the bucket is part of the host's name")
     .option("--forget", "take sources that no file needs out of the status; give no path")
     .option(...DRY_RUN)
-    .action((paths, o) =>
-      perform(async (r) => (await import("./archive/import.ts")).importSources(r, paths, o))
-    );
+    .action((paths, o) => perform(async (r) => (await loadImport()).importSources(r, paths, o)));
 }
 
 function exportCommand(c: Command, perform: Perform): void {
@@ -316,7 +330,7 @@ function exportCommand(c: Command, perform: Perform): void {
       if ((o.to === undefined) === (o.tar === undefined)) {
         throw new UsageError("give either --to or --tar");
       }
-      const work: Work = async (r) => (await import("./archive/export.ts")).exportTo(r, paths, o);
+      const work: Work = async (r) => (await loadExport()).exportTo(r, paths, o);
       return perform(work, work);
     });
 }
@@ -328,9 +342,7 @@ function mountCommand(c: Command, perform: Perform): void {
     .option("--thaw", "let readers order thaws of cold packs; this is billed")
     .option("--refresh <duration>", "look for new restore points at most so often", "10s")
     .action((directory, o) =>
-      perform(async (r) =>
-        (await import("./archive/mount.ts")).mountPast(r.options.config, directory, o)
-      )
+      perform(async (r) => (await loadMount()).mountPast(r.options.config, directory, o))
     );
 }
 
@@ -356,9 +368,7 @@ function tapeCommands(c: Command, perform: Perform): void {
     if (verb === "label") sub.option("--reuse", "erase cartridges that have no pack any more");
     if (verb === "test") sub.option("--size <bytes>", "how much each drive writes", "20GiB");
     else if (verb !== "list") sub.option(...DRY_RUN);
-    sub.action(() =>
-      perform(async (r) => (await import("./archive/tape.ts")).tape(r, verb, sub.args, sub.opts()))
-    );
+    sub.action(() => perform(async (r) => (await loadTape()).tape(r, verb, sub.args, sub.opts())));
   }
   tape.exitOverride((e) => {
     if (e.code !== "commander.help" || e.exitCode === 0) throw e;
@@ -367,7 +377,6 @@ function tapeCommands(c: Command, perform: Perform): void {
 }
 
 function reclaimCommands(c: Command, perform: Perform): void {
-  const reclaim = () => import("./archive/reclaim.ts");
   c.command("reclaim").description(
     "Expire old restore points, and free unused space on the targets",
   )
@@ -379,7 +388,7 @@ function reclaimCommands(c: Command, perform: Perform): void {
     )
     .option("--give-up-dropped", "let the files that fsck has dropped expire like deleted ones")
     .option(...DRY_RUN)
-    .action((o) => perform(async (r) => (await reclaim()).reclaimAll(r, o)));
+    .action((o) => perform(async (r) => (await loadReclaim()).reclaimAll(r, o)));
   c.command("drain").description("Move all packs off a target or a cartridge, without staging")
     .argument("<target>")
     .option("--to <targets>", "where its packs go, with commas; default: those in every rule")
@@ -390,16 +399,14 @@ function reclaimCommands(c: Command, perform: Perform): void {
       if (o.cartridge && (o.to || o.keep)) {
         throw new UsageError("--cartridge excludes --onto and --keep");
       }
-      return perform(async (r) => (await reclaim()).drainTarget(r, target, o));
+      return perform(async (r) => (await loadReclaim()).drainTarget(r, target, o));
     });
 }
 
 function reportCommands(c: Command, perform: Perform): void {
   c.command("report").description("Write a web page of the tree, its growth, and the targets")
     .requiredOption("-o, --output <file>", "only root can read it; - is standard output")
-    .action(({ output }) =>
-      perform(async (r) => (await import("./archive/page/command.ts")).writePage(r, output))
-    );
+    .action(({ output }) => perform(async (r) => (await loadPage()).writePage(r, output)));
   c.command("rehearse").description("Read a random sample of files back from each target alone")
     .argument("[target...]", "default: all")
     .option("--files <count>", "at most so many files of each target", "100")
@@ -407,7 +414,7 @@ function reportCommands(c: Command, perform: Perform): void {
     .option("--loads <count>", "at most so many cartridges, or cold packs, of each target", "2")
     .option("--thaw", "thaw cold packs and wait for them; this is billed")
     .action((targets, o) =>
-      perform(async (r) => (await import("./archive/rehearse.ts")).rehearseTargets(r, targets, o))
+      perform(async (r) => (await loadRehearse()).rehearseTargets(r, targets, o))
     );
 }
 

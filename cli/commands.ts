@@ -5,6 +5,9 @@
  */
 
 import type { CommandEntry } from "./terminal/command.ts";
+import { lazyImports } from "./terminal/lazy.ts";
+
+const lazy = lazyImports(import.meta);
 
 export const COMMANDS: readonly CommandEntry[] = [
   {
@@ -13,7 +16,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "META-DEVICE DATA-DEVICE [-Q NR,ADDR,PORT …]",
     summary: "Make a filesystem on a metadata and a data device",
     example: "mkfs -Q 0,10.0.0.1,47000 -Q 1,10.0.0.2,47000 -Q 2,10.0.0.3,47000 /dev/sdb /dev/sdc",
-    load: () => import("./mkfs.ts"),
+    load: lazy<typeof import("./mkfs.ts")>("./mkfs.ts"),
   },
   {
     name: "setup",
@@ -21,7 +24,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "META-DEVICE DATA-DEVICE MOUNTPOINT -a ADDRESS --fence WAY | --check",
     summary: "Make this host a member that mounts a volume at every boot, or examine one",
     example: "setup /dev/sdb /dev/sdc /mnt/vol --address 10.0.0.1 --fence scsi",
-    load: () => import("./setup.ts"),
+    load: lazy<typeof import("./setup.ts")>("./setup.ts"),
   },
   {
     name: "mount",
@@ -29,7 +32,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-f] -o OPTIONS DATA-DEVICE MOUNTPOINT",
     summary: "Mount a filesystem",
     example: "mount -o metadev_path=/dev/sdb,quorum_slot_nr=0 /dev/sdc /mnt",
-    load: () => import("./mount.ts"),
+    load: lazy<typeof import("./mount.ts")>("./mount.ts"),
   },
   {
     name: "umount",
@@ -37,7 +40,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-f] [-l] MOUNTPOINT",
     summary: "Unmount a filesystem and wait for its last commit",
     example: "umount /mnt",
-    load: () => import("./umount.ts"),
+    load: lazy<typeof import("./umount.ts")>("./umount.ts"),
   },
   {
     name: "install-mount-helper",
@@ -45,7 +48,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-d DIRECTORY] [-r]",
     summary: "Install mount.scoutfs and fsck.scoutfs, for mount -t scoutfs and fsck -t scoutfs",
     example: "install-mount-helper && mount -t scoutfs -o metadev_path=/dev/sdb /dev/sdc /mnt",
-    load: () => import("./install-mount-helper.ts"),
+    load: lazy<typeof import("./install-mount-helper.ts")>("./install-mount-helper.ts"),
   },
   {
     name: "fenced",
@@ -53,7 +56,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-1] [-c FILE] | --check | --test HOST | --is-off HOST | --clear DEVICE...",
     summary: "Serve fence requests with a command of yours, or test fencing",
     example: "fenced -c /etc/scoutfs/scoutfs-fenced.conf",
-    load: () => import("./fenced.ts"),
+    load: lazy<typeof import("./fenced.ts")>("./fenced.ts"),
   },
   {
     name: "fsck",
@@ -62,7 +65,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     summary: "Check a filesystem and repair it",
     example: "fsck -n /dev/sdb /dev/sdc",
     unloadable: 128,
-    load: () => import("./fsck.ts"),
+    load: lazy<typeof import("./fsck.ts")>("./fsck.ts"),
   },
   {
     name: "archive",
@@ -70,9 +73,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "SUBCOMMAND [-c FILE] …",
     summary: "Copy files to directories, S3 and tape; release, stage and restore them",
     example: "archive init --mount /mnt --directory /srv/archive && scoutfs archive run",
-    // The path is computed so that other commands start faster. At every start, the runtime reads
-    // all modules that it can reach through imports with a literal path, even dynamic ones.
-    load: () => import(import.meta.resolve("./archive.ts")),
+    load: lazy<typeof import("./archive.ts")>("./archive.ts"),
   },
   {
     name: "change-format-version",
@@ -80,7 +81,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-F [-V VERSION] META-DEVICE DATA-DEVICE",
     summary: "Change the format version of an unmounted filesystem",
     example: "change-format-version -F /dev/sdb /dev/sdc",
-    load: () => import("./change-format-version.ts"),
+    load: lazy<typeof import("./change-format-version.ts")>("./change-format-version.ts"),
   },
   {
     name: "change-quorum-config",
@@ -88,7 +89,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-F -Q NR,ADDR,PORT … META-DEVICE",
     summary: "Replace the quorum slots of an unmounted filesystem",
     example: "change-quorum-config -F -Q 0,10.0.0.1,47000 /dev/sdb",
-    load: () => import("./change-quorum-config.ts"),
+    load: lazy<typeof import("./change-quorum-config.ts")>("./change-quorum-config.ts"),
   },
   {
     name: "prepare-empty-data-device",
@@ -96,7 +97,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-c] META-DEVICE DATA-DEVICE",
     summary: "Make a new data device for a filesystem without data",
     example: "prepare-empty-data-device /dev/sdb /dev/sdd",
-    load: () => import("./prepare-empty-data-device.ts"),
+    load: lazy<typeof import("./prepare-empty-data-device.ts")>("./prepare-empty-data-device.ts"),
   },
   {
     name: "resize-devices",
@@ -104,7 +105,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-m SIZE] [-d SIZE] [-p PATH]",
     summary: "Use more of devices that have grown, while mounted",
     example: "resize-devices -d 20T /mnt",
-    load: () => import("./resize-devices.ts"),
+    load: lazy<typeof import("./resize-devices.ts")>("./resize-devices.ts"),
   },
   {
     name: "quota-add",
@@ -112,7 +113,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-p PATH -r RULE",
     summary: "Add a quota rule",
     example: "quota-add -p /mnt -r '1 15,L,- 0,U,- 22222,U,S I 1000 C'",
-    load: () => import("./quota-add.ts"),
+    load: lazy<typeof import("./quota-add.ts")>("./quota-add.ts"),
   },
   {
     name: "quota-del",
@@ -120,7 +121,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-p PATH -r RULE",
     summary: "Delete a quota rule",
     example: "quota-del -p /mnt -r '1 15,L,- 0,U,- 22222,U,S I 1000 C'",
-    load: () => import("./quota-del.ts"),
+    load: lazy<typeof import("./quota-del.ts")>("./quota-del.ts"),
   },
   {
     name: "quota-list",
@@ -128,7 +129,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-p PATH [-U]",
     summary: "List quota rules, the highest priority first",
     example: "quota-list -p /mnt",
-    load: () => import("./quota-list.ts"),
+    load: lazy<typeof import("./quota-list.ts")>("./quota-list.ts"),
   },
   {
     name: "quota-wipe",
@@ -136,7 +137,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-p PATH [-U]",
     summary: "Delete all quota rules",
     example: "quota-wipe -p /mnt",
-    load: () => import("./quota-wipe.ts"),
+    load: lazy<typeof import("./quota-wipe.ts")>("./quota-wipe.ts"),
   },
   {
     name: "quota-restore",
@@ -144,7 +145,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-p PATH [-U]",
     summary: "Add the quota rules of a list on standard input",
     example: "quota-restore -p /mnt < rules",
-    load: () => import("./quota-restore.ts"),
+    load: lazy<typeof import("./quota-restore.ts")>("./quota-restore.ts"),
   },
   {
     name: "print",
@@ -152,7 +153,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "META-DEVICE",
     summary: "Print the metadata structures of a device",
     example: "print /dev/sdb | less",
-    load: () => import("./print.ts"),
+    load: lazy<typeof import("./print.ts")>("./print.ts"),
   },
   {
     name: "metadump",
@@ -160,7 +161,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-a] [-f] [-o] [-d DATA-DEVICE] META-DEVICE FILE",
     summary: "Save the metadata of a volume in a file",
     example: "metadump /dev/sdb volume.dump",
-    load: () => import("./metadump.ts"),
+    load: lazy<typeof import("./metadump.ts")>("./metadump.ts"),
   },
   {
     name: "metarestore",
@@ -168,7 +169,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-f] FILE META-DEVICE [DATA-DEVICE]",
     summary: "Make a volume from a metadata dump",
     example: "metarestore volume.dump meta.img",
-    load: () => import("./metarestore.ts"),
+    load: lazy<typeof import("./metarestore.ts")>("./metarestore.ts"),
   },
   {
     name: "df",
@@ -176,7 +177,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-h] [-p PATH]",
     summary: "Show used and free space of the two devices",
     example: "df -h /mnt",
-    load: () => import("./df.ts"),
+    load: lazy<typeof import("./df.ts")>("./df.ts"),
   },
   {
     name: "status",
@@ -184,7 +185,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[--json] [MOUNTPOINT]",
     summary: "Show a cluster's members, clients, leader and fencing, and whether all is well",
     example: "status /mnt",
-    load: () => import("./status.ts"),
+    load: lazy<typeof import("./status.ts")>("./status.ts"),
   },
   {
     name: "stats",
@@ -192,7 +193,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[MOUNTPOINT]",
     summary: "Show the memory, locks and counters of this host's mounts",
     example: "stats /mnt",
-    load: () => import("./stats.ts"),
+    load: lazy<typeof import("./stats.ts")>("./stats.ts"),
   },
   {
     name: "top",
@@ -200,7 +201,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-d SECONDS] [-n COUNT] [MOUNTPOINT]",
     summary: "Watch what the mounts of this host are doing",
     example: "top",
-    load: () => import("./top.ts"),
+    load: lazy<typeof import("./top.ts")>("./top.ts"),
   },
   {
     name: "stat",
@@ -208,7 +209,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE [-s FIELD]",
     summary: "Show an inode's sequence numbers, data version, and online and offline blocks",
     example: "stat -s data_version /mnt/file",
-    load: () => import("./stat.ts"),
+    load: lazy<typeof import("./stat.ts")>("./stat.ts"),
   },
   {
     name: "statfs",
@@ -216,7 +217,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-p PATH] [-s FIELD]",
     summary: "Show a volume's fsid, last commit and sizes, and the mount's id",
     example: "statfs /mnt",
-    load: () => import("./statfs.ts"),
+    load: lazy<typeof import("./statfs.ts")>("./statfs.ts"),
   },
   {
     name: "counters",
@@ -224,7 +225,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-t] DIRECTORY",
     summary: "Show the event counters of a mount",
     example: "counters -t /run/scoutfs/fs/scoutfs/f.0b1c2d.r.3e4f50",
-    load: () => import("./counters.ts"),
+    load: lazy<typeof import("./counters.ts")>("./counters.ts"),
   },
   {
     name: "list-hidden-xattrs",
@@ -232,7 +233,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE",
     summary: "List names of xattrs that other programs are not shown",
     example: "list-hidden-xattrs /mnt/file",
-    load: () => import("./list-hidden-xattrs.ts"),
+    load: lazy<typeof import("./list-hidden-xattrs.ts")>("./list-hidden-xattrs.ts"),
   },
   {
     name: "read-xattr-index",
@@ -240,7 +241,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-p PATH] [FIRST [LAST]]",
     summary: "List inodes by the positions of their .indx. xattrs",
     example: "read-xattr-index 5.0.0 5.-1.-1 /mnt",
-    load: () => import("./read-xattr-index.ts"),
+    load: lazy<typeof import("./read-xattr-index.ts")>("./read-xattr-index.ts"),
   },
   {
     name: "read-xattr-totals",
@@ -248,7 +249,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-p PATH]",
     summary: "Show the sums of .totl. xattrs",
     example: "read-xattr-totals /mnt",
-    load: () => import("./read-xattr-totals.ts"),
+    load: lazy<typeof import("./read-xattr-totals.ts")>("./read-xattr-totals.ts"),
   },
   {
     name: "search-xattrs",
@@ -256,7 +257,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-p PATH] NAME",
     summary: "List inodes that have an xattr with a .srch. tag",
     example: "search-xattrs scoutfs.hide.srch.tag /mnt",
-    load: () => import("./search-xattrs.ts"),
+    load: lazy<typeof import("./search-xattrs.ts")>("./search-xattrs.ts"),
   },
   {
     name: "get-referring-entries",
@@ -264,7 +265,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-p PATH] INO",
     summary: "List the directory entries of an inode",
     example: "get-referring-entries 1024 /mnt",
-    load: () => import("./get-referring-entries.ts"),
+    load: lazy<typeof import("./get-referring-entries.ts")>("./get-referring-entries.ts"),
   },
   {
     name: "ino-path",
@@ -272,7 +273,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-p PATH] INO",
     summary: "List the paths of an inode",
     example: "ino-path 1024 /mnt",
-    load: () => import("./ino-path.ts"),
+    load: lazy<typeof import("./ino-path.ts")>("./ino-path.ts"),
   },
   {
     name: "walk-inodes",
@@ -280,7 +281,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "[-p PATH] meta_seq|data_seq FIRST LAST",
     summary: "List inodes by when they changed last",
     example: "walk-inodes meta_seq 0 -1 /mnt",
-    load: () => import("./walk-inodes.ts"),
+    load: lazy<typeof import("./walk-inodes.ts")>("./walk-inodes.ts"),
   },
   {
     name: "get-allocated-inos",
@@ -288,7 +289,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-i INO [-s] [-p PATH]",
     summary: "List the inode numbers that are in use, within one group of 1,024",
     example: "get-allocated-inos -i 1024 /mnt",
-    load: () => import("./get-allocated-inos.ts"),
+    load: lazy<typeof import("./get-allocated-inos.ts")>("./get-allocated-inos.ts"),
   },
   {
     name: "get-attr-x",
@@ -296,7 +297,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE [-m] [-d] [-v] [-n] [-f] [-c] [-r] [-s] [-t] [-p]",
     summary: "Show some or all attributes that an archive keeps of an inode",
     example: "get-attr-x --data_version /mnt/file",
-    load: () => import("./get-attr-x.ts"),
+    load: lazy<typeof import("./get-attr-x.ts")>("./get-attr-x.ts"),
   },
   {
     name: "set-attr-x",
@@ -304,7 +305,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE [-v VERSION] [-s SIZE] [-c TIME] [-r TIME] [-t 0|1] [-p PROJECT]",
     summary: "Set an inode's retention, project, or attributes that an archive restores",
     example: "set-attr-x --project_id 8675309 /mnt/directory",
-    load: () => import("./set-attr-x.ts"),
+    load: lazy<typeof import("./set-attr-x.ts")>("./set-attr-x.ts"),
   },
   {
     name: "setattr",
@@ -312,7 +313,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE [-V VERSION] [-s SIZE] [-o] [-t CTIME] [-r CRTIME]",
     summary: "Give a new, empty file the version, size and times of an archived one",
     example: "setattr -V 1 -s 40988672 -o /mnt/new-file",
-    load: () => import("./setattr.ts"),
+    load: lazy<typeof import("./setattr.ts")>("./setattr.ts"),
   },
   {
     name: "release",
@@ -320,7 +321,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE -V VERSION [-o OFFSET] [-l LENGTH]",
     summary: "Free a file's blocks without checking for copies; see archive release",
     example: "release /mnt/file -V $(scoutfs stat -s data_version /mnt/file)",
-    load: () => import("./release.ts"),
+    load: lazy<typeof import("./release.ts")>("./release.ts"),
   },
   {
     name: "stage",
@@ -328,7 +329,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "ARCHIVE-FILE FILE -V VERSION [-o OFFSET] [-l LENGTH]",
     summary: "Fill a file's offline blocks from another file; see archive stage",
     example: "stage /archive/file /mnt/file -V $(scoutfs stat -s data_version /mnt/file)",
-    load: () => import("./stage.ts"),
+    load: lazy<typeof import("./stage.ts")>("./stage.ts"),
   },
   {
     name: "move-blocks",
@@ -336,7 +337,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FROM TO -f OFFSET -l LENGTH -t OFFSET",
     summary: "Move data from one file to another without copying",
     example: "move-blocks /mnt/part /mnt/whole -f 0 -l 1G -t 4G",
-    load: () => import("./move-blocks.ts"),
+    load: lazy<typeof import("./move-blocks.ts")>("./move-blocks.ts"),
   },
   {
     name: "punch-offline",
@@ -344,7 +345,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE -o OFFSET -l LENGTH -V VERSION",
     summary: "Turn offline data into a hole",
     example: "punch-offline /mnt/file -o 0 -l 1M -V 1",
-    load: () => import("./punch-offline.ts"),
+    load: lazy<typeof import("./punch-offline.ts")>("./punch-offline.ts"),
   },
   {
     name: "data-waiting",
@@ -352,7 +353,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-I INO -B BLOCK [-p PATH]",
     summary: "List the offline blocks that programs on this host wait for",
     example: "data-waiting -I 0 -B 0 /mnt",
-    load: () => import("./data-waiting.ts"),
+    load: lazy<typeof import("./data-waiting.ts")>("./data-waiting.ts"),
   },
   {
     name: "data-wait-err",
@@ -360,7 +361,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "-I INO -V VERSION -F OFFSET -C COUNT -O OP -E ERRNO [-p PATH]",
     summary: "Fail the calls that wait for offline data which cannot be staged",
     example: "data-wait-err -I 1024 -V 1 -F 0 -C 4096 -O read -E -5 /mnt",
-    load: () => import("./data-wait-err.ts"),
+    load: lazy<typeof import("./data-wait-err.ts")>("./data-wait-err.ts"),
   },
   {
     name: "get-fiemap",
@@ -368,6 +369,6 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "FILE [-b] [-L | -P]",
     summary: "Show where the data of a file is, and which is offline",
     example: "get-fiemap /mnt/file",
-    load: () => import("./get-fiemap.ts"),
+    load: lazy<typeof import("./get-fiemap.ts")>("./get-fiemap.ts"),
   },
 ];

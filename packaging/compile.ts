@@ -14,9 +14,9 @@ import shipped from "../cli/install/shipped.json" with { type: "json" };
 
 const ROOT = new URL("..", import.meta.url).pathname.replace(/\/$/, "");
 
-const workersIn = (folder: string): string[] =>
+const sourcesIn = (folder: string): string[] =>
   readdirSync(`${ROOT}/${folder}`, { recursive: true, encoding: "utf8" })
-    .filter((name) => name.endsWith("_worker.ts")).map((name) => `${folder}/${name}`);
+    .filter((name) => name.endsWith(".ts")).map((name) => `${folder}/${name}`);
 
 function must(command: string, args: string[]): void {
   const done = new Deno.Command(command, { args, cwd: ROOT }).outputSync();
@@ -26,10 +26,8 @@ function must(command: string, args: string[]): void {
 }
 
 function compile(target: string): boolean {
-  // `deno compile` cannot find these modules by itself, because no literal import names them.
-  const includes = ["cli/archive.ts", ...shipped.folders.flatMap(workersIn)].flatMap((
-    path,
-  ) => ["--include", path]);
+  // `deno compile` follows only literal imports, and would miss the commands and the workers.
+  const includes = shipped.folders.flatMap(sourcesIn).flatMap((path) => ["--include", path]);
   const args = ["compile", "-A", "--quiet", ...includes, "-o", target, "scoutfs.ts"];
   return new Deno.Command(Deno.execPath(), { args, cwd: ROOT, stderr: "null" }).outputSync()
     .success;

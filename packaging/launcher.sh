@@ -19,4 +19,10 @@ fi
 export DENO_NO_UPDATE_CHECK=1 SCOUTFS_COMMAND="$self"
 program=$here/dist/scoutfs.js
 [ -e "$program" ] || program=$here/dist/scoutfs.ts
-exec "$deno" run --quiet --no-prompt --no-config --no-lock --node-modules-dir=manual -A "$program" "$@"
+# With more room for young objects, a command starts without collecting garbage, and takes 5 to 8 % less
+# time. A mount or an agent would keep that room in each of its threads, and seldom starts.
+case "$1 $2" in
+"mount "* | "archive run") room= ;;
+*) room=--v8-flags=--min-semi-space-size=4 ;;
+esac
+exec "$deno" run $room --quiet --no-prompt --no-config --no-lock --node-modules-dir=manual -A "$program" "$@"

@@ -14,7 +14,7 @@ import {
   type TargetSettings,
   type UserLookup,
 } from "../base/policy/config.ts";
-import { sourceOpener } from "../stored/sources/open.ts";
+import { sourceOpener } from "../stored/sources/readers.ts";
 import { errnoOfCall } from "../stored/targets/disk_file.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { inThreads } from "../stored/targets/hashing/hashers.ts";

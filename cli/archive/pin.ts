@@ -1,6 +1,6 @@
 /** `scoutfs archive pin` and `unpin`. */
 
-import { listPins, pin, type ShownPin, unpin } from "../../archive/service/requests/pins.ts";
+import { listPins, pin, unpin } from "../../archive/service/requests/pins.ts";
 import { runningAgents } from "../../archive/stored/state/roster.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";
@@ -8,27 +8,15 @@ import { envOf, type HostEnv } from "../../archive/host/env.ts";
 import { actOn } from "./files.ts";
 import type { FileOptions } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import { namedInodes, shownPath } from "../../archive/host/paths.ts";
+import { namedInodes } from "../../archive/host/paths.ts";
+import { nameOf, pinJson, pinText } from "./pin_text.ts";
 import type { Report } from "./report.ts";
-import { endOption, localTime } from "./times.ts";
+import { endOption } from "./times.ts";
 
 export interface PinOptions extends FileOptions, ListOption {
   readonly for?: string;
   readonly until?: string;
 }
-
-const nameOf = (env: HostEnv, { ino, path }: Pick<ShownPin, "ino" | "path">): string =>
-  path === null ? `inode ${ino}` : shownPath(env, path);
-
-const endText = ({ until }: ShownPin): string =>
-  until === null ? "for good" : `until ${localTime(until)}`;
-
-export const pinJson = (env: HostEnv, pin: ShownPin) => (
-  { ...pin, ...jsonText("path", nameOf(env, pin)) }
-);
-
-export const pinText = (env: HostEnv, pin: ShownPin): string =>
-  `${nameOf(env, pin)} ${endText(pin)}`;
 
 /**
  * Returns the inodes to pin or unpin. A directory among the arguments stands for its whole tree. A

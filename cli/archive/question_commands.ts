@@ -5,8 +5,15 @@
 
 import { Option } from "@commander-js/extra-typings";
 import type { Command } from "../terminal/command.ts";
+import { lazyImports } from "../terminal/lazy.ts";
 import { ANSWERING } from "../../archive/host/sockets/answering_flag.ts";
 import type { Report } from "./report.ts";
+
+const lazy = lazyImports(import.meta);
+const loadAnswering = lazy<typeof import("./answering.ts")>("./answering.ts");
+const loadDu = lazy<typeof import("./du.ts")>("./du.ts");
+const loadFind = lazy<typeof import("./find.ts")>("./find.ts");
+const loadQuota = lazy<typeof import("./quota.ts")>("./quota.ts");
 
 type Work = (report: Report) => Promise<void>;
 
@@ -45,23 +52,23 @@ export function questionCommands(
     .option("--cartridge <barcode>", "some of it has a copy there")
     .addOption(new Option("-0, --print0", "end each path with a zero byte").conflicts("long"))
     .option("-l, --long", "also print mode, owner, size, time and state")
-    .action((paths, o) => perform(async (r) => (await import("./find.ts")).find(r, paths, o)));
+    .action((paths, o) => perform(async (r) => (await loadFind()).find(r, paths, o)));
   const by = new Option("--by <what>", "a row for each")
     .choices(["dir", "user", "group", "project", "age"] as const).default("dir" as const);
   c.command("du").description("Sum up files and bytes: online, offline, and without a copy")
     .argument(...PATH).addOption(by)
     .action(async (path, o) => {
-      if (Deno.env.has(ANSWERING)) await (await import("./answering.ts")).answerQuestion();
-      else await perform(async (r) => (await import("./du.ts")).du(r, path, o.by));
+      if (Deno.env.has(ANSWERING)) await (await loadAnswering()).answerQuestion();
+      else await perform(async (r) => (await loadDu()).du(r, path, o.by));
     });
   const quota = c.command("quota").description("Show the quotas, and how much of them is used")
     .argument("[path]", "for users: any path of the volume; default: the working directory")
-    .action((path) => perform(async (r) => (await import("./quota.ts")).showQuotas(r, path)));
+    .action((path) => perform(async (r) => (await loadQuota()).showQuotas(r, path)));
   quota.command("set").description("Limit the bytes and files of a user, a group or a project")
     .option("--user <name>", "a name or a number")
     .option("--group <name>", "a name or a number")
     .option("--project <number>", "see set-attr-x")
     .option("--bytes <size>", "such as 10T, offline bytes included; or none")
     .option("--files <count>", "such as 1M, a million regular files; or none")
-    .action((o) => performAs(async (r) => (await import("./quota.ts")).setQuota(r, o)));
+    .action((o) => performAs(async (r) => (await loadQuota()).setQuota(r, o)));
 }

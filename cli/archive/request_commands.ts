@@ -4,7 +4,13 @@
  */
 
 import { type Command, UsageError } from "../terminal/command.ts";
+import { lazyImports } from "../terminal/lazy.ts";
 import type { Report } from "./report.ts";
+
+const lazy = lazyImports(import.meta);
+const loadFiles = lazy<typeof import("./files.ts")>("./files.ts");
+const loadRequests = lazy<typeof import("./requests.ts")>("./requests.ts");
+const loadUser = lazy<typeof import("./user.ts")>("./user.ts");
 
 type Work = (report: Report) => Promise<void>;
 
@@ -17,7 +23,7 @@ export function requestCommands(
   c: Command,
   performAs: (asRoot: Work, asUser?: Work) => Promise<void>,
 ): void {
-  const perform = (work: Work) => performAs(work, work), requests = () => import("./requests.ts");
+  const perform = (work: Work) => performAs(work, work);
   c.command("stage").description("Bring the data of offline files back").argument("[path...]")
     .option(
       "--files-from <file>",
@@ -40,9 +46,9 @@ export function requestCommands(
       if (o.dryRun && o.server !== undefined) {
         throw new UsageError("--dry-run and --server exclude each other");
       }
-      const byAgent: Work = async (r) => (await requests()).stage(r, paths, o);
-      const here: Work = async (r) => (await import("./files.ts")).act(r, "stage", paths, o);
-      const dry: Work = async (r) => (await import("./user.ts")).wouldStage(r, paths, o);
+      const byAgent: Work = async (r) => (await loadRequests()).stage(r, paths, o);
+      const here: Work = async (r) => (await loadFiles()).act(r, "stage", paths, o);
+      const dry: Work = async (r) => (await loadUser()).wouldStage(r, paths, o);
       if (o.dryRun) return performAs(here, dry);
       return performAs(o.detach || (o.keep ?? o.server) !== undefined ? byAgent : here, byAgent);
     });
@@ -50,13 +56,13 @@ export function requestCommands(
     .argument("[id]").option("--files", "with an id: show the state of each file").option(...SERVER)
     .action((id, o) => {
       if (o.files && id === undefined) throw new UsageError("--long needs the id of a request");
-      return perform(async (r) => (await requests()).showRequests(r, id, o));
+      return perform(async (r) => (await loadRequests()).showRequests(r, id, o));
     });
   c.command("wait").description("Wait until a stage request is done").argument("<id>").option(
     ...SERVER,
   )
-    .action((id, o) => perform(async (r) => (await requests()).wait(r, id, o)));
+    .action((id, o) => perform(async (r) => (await loadRequests()).wait(r, id, o)));
   c.command("cancel").description("End stage requests, and let their files be released again")
     .argument("<id...>").option(...SERVER)
-    .action((ids, o) => perform(async (r) => (await requests()).cancel(r, ids, o)));
+    .action((ids, o) => perform(async (r) => (await loadRequests()).cancel(r, ids, o)));
 }

@@ -2,7 +2,12 @@
 
 import { Option } from "@commander-js/extra-typings";
 import { type Command, UsageError } from "../terminal/command.ts";
+import { lazyImports } from "../terminal/lazy.ts";
 import type { Report } from "./report.ts";
+
+const lazy = lazyImports(import.meta);
+const loadServe = lazy<typeof import("./serve.ts")>("./serve.ts");
+const loadToken = lazy<typeof import("./token.ts")>("./token.ts");
 
 export function serveCommands(
   c: Command,
@@ -12,9 +17,7 @@ export function serveCommands(
     .requiredOption("--listen <addr:port>", "any address but loopback needs --cert and --key")
     .option("--cert <file>", "the server's certificate and its chain, as PEM")
     .option("--key <file>", "its private key")
-    .action((o) =>
-      perform(async (r) => (await import("./serve.ts")).serveHosts(r.options.config, o))
-    );
+    .action((o) => perform(async (r) => (await loadServe()).serveHosts(r.options.config, o)));
   c.command("token").description("Print a new token by which a user can call `serve`")
     .argument("[user]", "a name or a number")
     .addOption(
@@ -30,7 +33,7 @@ export function serveCommands(
         throw new UsageError("give a user, --list or --revoke");
       }
       return perform(async (r) => {
-        const { giveToken, revoke, showTokens } = await import("./token.ts");
+        const { giveToken, revoke, showTokens } = await loadToken();
         if (o.list) await showTokens(r, user);
         else await (user === undefined ? revoke(r, o.revoke!) : giveToken(r, user, o.for));
       });

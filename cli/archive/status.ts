@@ -19,7 +19,7 @@ import type { HostEnv } from "../../archive/host/env.ts";
 import { fileLines, safetyRows } from "./file_lines.ts";
 import { type ShownHolders, shownHolders, unknownHolders } from "./holders.ts";
 import { shownPath } from "../../archive/host/paths.ts";
-import { pinJson, pinText } from "./pin.ts";
+import { pinJson, pinText } from "./pin_text.ts";
 import { amountText, counted, durationText, timeText } from "./progress.ts";
 import { failureText, rehearsalJson, rehearsalText } from "./rehearsals.ts";
 import { statusesOf } from "../../archive/host/client/root_file_status.ts";

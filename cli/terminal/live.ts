@@ -5,7 +5,7 @@
 
 import { type LiveFile, openFile } from "../../fs/live/file.ts";
 import { type LiveMount, openMount } from "../../fs/live/mount.ts";
-import { O_RDONLY } from "../../fs/sys/libc.ts";
+import { O_RDONLY } from "../../fs/sys/c_values.ts";
 import { printError } from "./output.ts";
 
 const OPTIONS = { blocking: true, onHint: printError };

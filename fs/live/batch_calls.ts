@@ -38,7 +38,7 @@ import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { MAP_BYTES } from "../../format/writer_maps.ts";
 import { FsError } from "../io/errors.ts";
 import { shortLived } from "../io/short_lived.ts";
-import { addressOf } from "../sys/libc.ts";
+import { addressOf } from "../sys/c_values.ts";
 import { SpareBuffers } from "./buffers.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 import { findOpenForWriting } from "./open_for_writing.ts";

@@ -6,7 +6,7 @@
  * it takes over twice as long.
  */
 
-import { addressOf } from "../sys/libc.ts";
+import { addressOf } from "../sys/c_values.ts";
 import { PAGE } from "../sys/memory.ts";
 
 /**

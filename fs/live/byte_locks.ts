@@ -5,7 +5,7 @@
 
 import { ENOENT, ENOTDIR } from "../../format/errno.ts";
 import { O_NOATIME } from "../../format/linux.ts";
-import { O_RDONLY } from "../sys/libc.ts";
+import { O_RDONLY } from "../sys/c_values.ts";
 import type { InodeOpener } from "./by_number.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";

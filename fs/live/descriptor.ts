@@ -24,7 +24,7 @@ import { IOCTL_XATTR_PREFIX } from "../../format/ioctl.ts";
 import { AT_FDCWD } from "../../format/linux.ts";
 import { bytesOfText, printable, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../io/errors.ts";
-import { O_CLOEXEC, O_RDONLY } from "../sys/libc.ts";
+import { O_CLOEXEC, O_RDONLY } from "../sys/c_values.ts";
 import {
   type CallArgument,
   callHere,

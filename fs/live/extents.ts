@@ -6,7 +6,7 @@
 import { ENOTTY } from "../../format/errno.ts";
 import * as ioc from "../../format/ioctl.ts";
 import { FIEMAP_EXTENT_UNKNOWN, FIEMAP_EXTENT_UNWRITTEN } from "../../format/linux.ts";
-import { addressOf } from "../sys/libc.ts";
+import { addressOf } from "../sys/c_values.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 
 const FS_IOC_FIEMAP = 0xc020660b;

@@ -8,7 +8,7 @@ import { EIO } from "../../format/errno.ts";
 import * as ioc from "../../format/ioctl.ts";
 import { printable, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../io/errors.ts";
-import { addressOf } from "../sys/libc.ts";
+import { addressOf } from "../sys/c_values.ts";
 import {
   type AttributeChanges,
   attributeRequest,

@@ -8,7 +8,7 @@ import { ENOENT } from "../../format/errno.ts";
 import { WALK_COMMITTED_DATA_SEQ, WALK_COMMITTED_META_SEQ } from "../../format/ioctl_batch.ts";
 import * as ioc from "../../format/ioctl.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
-import { addressOf } from "../sys/libc.ts";
+import { addressOf } from "../sys/c_values.ts";
 import { type Descriptor, nullFor, type U64, U64_MAX } from "./descriptor.ts";
 import type { Link, Position } from "./volume.ts";
 

@@ -7,7 +7,7 @@ import { INODE_GROUP_SIZE } from "../../format/constants.ts";
 import { EOVERFLOW } from "../../format/errno.ts";
 import * as ioc from "../../format/ioctl.ts";
 import { QuotaRuleVal } from "../../format/items.ts";
-import { addressOf, O_RDONLY } from "../sys/libc.ts";
+import { addressOf, O_RDONLY } from "../sys/c_values.ts";
 import { InodeOpener } from "./by_number.ts";
 import {
   Descriptor,

@@ -16,7 +16,7 @@ import {
   SEEK_HOLE,
 } from "../../format/linux.ts";
 import { assert, FsError } from "../io/errors.ts";
-import { O_EXCL } from "../sys/libc.ts";
+import { O_EXCL } from "../sys/c_values.ts";
 import type { InodeOpener } from "./by_number.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";

@@ -3,7 +3,7 @@
  * the calls run: in the calling thread (`callHere`), or in another (call_threads.ts).
  */
 
-import { addressOf, cString, errno } from "./libc.ts";
+import { addressOf, cString, errno } from "./c_values.ts";
 
 /** The number of each system call on x86-64 and on arm64. */
 const NUMBERS = {

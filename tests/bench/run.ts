@@ -24,6 +24,7 @@ import { benchGrowth } from "./growth.ts";
 import { benchDevices } from "./devices.ts";
 import { benchFsck } from "./fsck.ts";
 import { benchPopulation } from "./population.ts";
+import { benchStart } from "./start.ts";
 import { benchTools } from "./tools.ts";
 import { printTable } from "./table.ts";
 
@@ -68,6 +69,7 @@ const OTHERS = new Map([
   ["devices", benchDevices],
   ["fsck", benchFsck],
   ["population", benchPopulation],
+  ["start", benchStart],
   ["tools", benchTools],
 ]);
 

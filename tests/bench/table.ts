@@ -4,7 +4,7 @@
 const MANY_ROUNDS = 10;
 
 const sum = (xs: number[]): number => xs.reduce((a, b) => a + b);
-const median = (xs: number[]): number => xs.toSorted((a, b) => a - b)[xs.length >> 1];
+export const median = (xs: number[]): number => xs.toSorted((a, b) => a - b)[xs.length >> 1];
 
 /** The ratio of the medians; of many rounds, the geometric mean of theirs ± two standard errors. */
 function ratio(ours: number[], theirs: number[]): string {

@@ -45,7 +45,7 @@ Deno.test("commands that open no device run with single permissions, or ask for 
     const [some, all] = [await given("env ffi read sys", ...args), await given("all", ...args)];
     assert.deepEqual(some, all);
   }
-  for (const names of ["net", "env"]) {
+  for (const names of ["net", "env", "env ffi"]) {
     const r = await given(names, "stat", ".");
     assert.match(r.err, /^scoutfs needs all permissions: deno run -A .* stat \.\n$/);
     assert.equal(r.code, 1);

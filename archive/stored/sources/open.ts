@@ -1,7 +1,6 @@
 /**
- * The entry points for import sources. `sourceOpener` creates a reader from a source's stored
- * address. `listLocal` and `listPipe` create a listing from the paths or the standard input that a
- * user gives to `import`.
+ * The entry points for listing import sources. `listLocal` and `listPipe` create a listing from the
+ * paths or the standard input that a user gives to `import`. readers.ts opens a source for reading.
  */
 
 import { dirname, relative, resolve } from "node:path";
@@ -12,16 +11,9 @@ import { LiveFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { rethrowIfFatal, SourceAwayError } from "../../base/errors.ts";
-import {
-  type BucketSourceAddress,
-  type FileIdentity,
-  type OpenSource,
-  type SourceListing,
-  withoutIno,
-} from "../../base/import_source.ts";
+import { type FileIdentity, type SourceListing, withoutIno } from "../../base/import_source.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
-import type { BucketReader } from "./bucket.ts";
-import { DirectoryReader, TO_READ } from "./directory.ts";
+import { TO_READ } from "./directory.ts";
 import { SOURCE_CALLS, type SourceCalls } from "./calls.ts";
 import { DirectoryListing } from "./directory_listing.ts";
 import { compressionOf } from "./compression.ts";
@@ -34,32 +26,6 @@ import { type Stream, TarStream } from "./tar_stream.ts";
 
 /** An import's record must fit into one attribute, so it names only so many mount points. */
 const MOST_MOUNTS = 64;
-
-/**
- * Returns the function that creates readers for sources. The readers of one bucket share a
- * connection, which is closed when `held` is disposed of.
- */
-export function sourceOpener(
-  env: Pick<ArchiveEnv, "clock" | "monitor">,
-  held: Pick<DisposableStack, "use">,
-): OpenSource {
-  const buckets = new Map<string, Promise<BucketReader>>();
-  // Load the S3 SDK only when it is needed, since loading it takes longer than many commands take
-  // to run.
-  const load = async (address: BucketSourceAddress) =>
-    held.use(new (await import("./bucket.ts")).BucketReader(address, env));
-  return (address) => {
-    if ("directory" in address) return new DirectoryReader(address);
-    const key = JSON.stringify(address);
-    return {
-      async open(location) {
-        if (!buckets.has(key)) buckets.set(key, load(address));
-        return (await buckets.get(key)!).open(location);
-      },
-      [Symbol.asyncDispose]: () => Promise.resolve(),
-    };
-  };
-}
 
 export interface LocalOptions extends StreamOptions {
   /** The device number of the mount that receives the import. */

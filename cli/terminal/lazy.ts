@@ -1,0 +1,29 @@
+/**
+ * Lets a command start without reading the code of all other commands. At every start, the runtime
+ * reads each file that it can reach through imports with a literal path, even through dynamic
+ * imports that never run. The files that declare commands therefore name each command's code so:
+ *
+ *     const lazy = lazyImports(import.meta);
+ *     const loadDf = lazy<typeof import("./df.ts")>("./df.ts");
+ *
+ * The runtime follows neither path. The type checker and tests/house follow the first one, and
+ * tests/house checks that both are the same. packaging/compile.ts includes every file.
+ *
+ * Invariant: `lazy` is used only to choose the command, before its work begins. Code that a running
+ * command may need later is loaded by `import()` with a literal path. The runtime has then read that
+ * code at the start, so a mount or an agent does not get it from a package that was installed since.
+ */
+
+const PROGRAM = new URL("../..", import.meta.url);
+
+/** Returns `lazy` for the file of `meta`. Paths are relative to that file. */
+export function lazyImports(meta: ImportMeta) {
+  return <Module>(path: string) => async (): Promise<Module> => {
+    // Unlike a literal import, this one needs a permission. The runtime would report its lack as a
+    // TypeError, or ask the user about each file.
+    if (Deno.permissions.querySync({ name: "read", path: PROGRAM }).state !== "granted") {
+      throw new Deno.errors.NotCapable(`Requires read access to ${PROGRAM}`);
+    }
+    return await import(meta.resolve(path));
+  };
+}
