@@ -91,12 +91,44 @@ export function isCopyOf(packed: PackedVersion, { record, pieces }: Item): boole
     pieces!.every((piece) => contents.has(dataKeyOf(piece)));
 }
 
+const stampOf = ({ xattrs }: InodeRecord): Stamp | null => newestStamp(new Map(xattrs));
+
+/** Whether version numbers may have been reused between two consecutive records of an inode. */
+const startsOver = (before: InodeRecord, after: InodeRecord): boolean =>
+  versionOf(after) < versionOf(before) || `${after.crtime}` !== `${before.crtime}`;
+
+/** Whether two lists of pieces have different checksums for one range of the file. */
+function contradict(some: readonly Piece[], others: readonly Piece[]): boolean {
+  const rangeOf = ({ offset, bytes, map }: Piece) => `${offset} ${bytes} ${map?.sha256}`;
+  const checksums = new Map(some.map((piece) => [rangeOf(piece), piece.sha256]));
+  return others.some((piece) => (checksums.get(rangeOf(piece)) ?? piece.sha256) !== piece.sha256);
+}
+
+/**
+ * Searches an inode's records, oldest first, for one that describes the item's stamped contents. An
+ * equal version number proves nothing, because numbers can be reused. So the search goes back from
+ * the first record with that stamp, and ends where the numbers start over.
+ */
+function recordOfStamped(item: Item, all: readonly InodeRecord[]): InodeRecord | undefined {
+  const version = versionOf(item.record), pieces = item.pieces!;
+  const stamps = all.map(stampOf).map((stamp) => stamp?.dataVersion === version ? stamp : null);
+  const first = stamps.findIndex((stamp) =>
+    stamp?.size === item.record.size && !contradict(stamp.pieces, pieces)
+  );
+  if (first < 0) return undefined;
+  // A record with a lower number has kept the stamp from before the numbers started over.
+  let at = versionOf(all[first]) < version ? first - 1 : first;
+  while (at > 0 && versionOf(all[at]) > version && !startsOver(all[at - 1], all[at])) at--;
+  const hasOtherStamp = at !== first && stamps[at] !== null;
+  const isSame = all[at]?.version === item.record.version && all[at].size === item.record.size;
+  return isSame && !hasOtherStamp ? all[at] : undefined;
+}
+
 /**
  * Searches all records of an inode for a stamp of the contents that `record` describes. If there is
  * none, it returns the last stamp of earlier contents, or null.
  */
 function lastStampFor(record: InodeRecord, all: readonly InodeRecord[]): Stamp | null {
-  const stampOf = ({ xattrs }: InodeRecord) => newestStamp(new Map(xattrs));
   const isState = (other: InodeRecord, time: "ctime" | "mtime") =>
     other.version === record.version && `${other[time]}` === `${record[time]}`;
   let at = all.findLastIndex((other) =>
@@ -109,8 +141,8 @@ function lastStampFor(record: InodeRecord, all: readonly InodeRecord[]): Stamp |
   if (at < 0) at = all.length - 1;
   let last = all.slice(0, at + 1).map(stampOf).findLast((stamp) => stamp !== null) ?? null;
   for (let next = at + 1; next < all.length; next++) {
-    const [before, after] = [all[next - 1], all[next]], stamp = stampOf(after);
-    if (versionOf(after) < versionOf(before) || `${after.crtime}` !== `${before.crtime}`) break;
+    if (startsOver(all[next - 1], all[next])) break;
+    const stamp = stampOf(all[next]);
     if (stamp !== null && stamp.dataVersion <= versionOf(record)) last = stamp;
   }
   return last;
@@ -225,9 +257,10 @@ export class Inventory implements Disposable {
     if (best === null) return { record: wanted, pieces: null };
     const { record: { version, size }, pieces } = best;
     if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
-    const earlier = packed.find((v) => isCopyOf(v, best))?.record ??
-      [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
-        .find((r) => r.version === version && r.size === size);
+    const isAlike = (v: PackedVersion) =>
+      v.record.version === version && v.record.size === size && !contradict(v.pieces, pieces!);
+    const earlier = (packed.find((v) => isCopyOf(v, best)) ?? versions.find(isAlike))?.record ??
+      recordOfStamped(best, [...this.history.recordsOf(era, record.ino), record]);
     return { record: reverted(wanted, earlier ?? best.record), pieces, wanted };
   }
 
@@ -288,7 +321,7 @@ export class Inventory implements Disposable {
   #stamped(era: number, record: InodeRecord): Item | null {
     if (record.size === 0) return { record, pieces: [] };
     const own = versionOf(record);
-    let stamp = newestStamp(new Map(record.xattrs));
+    let stamp = stampOf(record);
     if (stamp?.dataVersion !== own || stamp.pieces.some((p) => !this.packs.wasVerified(p.pack))) {
       stamp = lastStampFor(record, this.history.recordsOf(era, record.ino)) ?? stamp;
     }

@@ -1,0 +1,55 @@
+/** A file whose last contents have no copy gets earlier ones, and never the mtime of other contents. */
+
+import assert from "node:assert/strict";
+import { millisecondsOf } from "../../../../archive/stored/state/inodes.ts";
+import { bytesOfText } from "../../../../format/text.ts";
+import { Scene } from "./scene.ts";
+
+const textOf = (letter: string): string => letter.repeat(4096);
+
+/** Overwrites `f`, and returns its mtime. */
+function write(s: Scene, letter: string): number {
+  s.disk.write(s.edit("f").ino, 0, bytesOfText(textOf(letter)));
+  return millisecondsOf(s.edit("f").mtime);
+}
+
+/** Version 2 of `f` holds "b" and is copied. Then fsck remakes the inode, with version 1. */
+async function remade(): Promise<[Scene, mtimeOfB: number]> {
+  const s = await Scene.begin();
+  s.put("f", textOf("a"));
+  const mtime = write(s, "b");
+  assert.equal(s.edit("f").dataVersion, 2n);
+  await s.copy();
+  await s.point();
+  s.disk.remakeInode(s.edit("f").ino);
+  return [s, mtime];
+}
+
+async function assertRestored(s: Scene, letter: string, mtime: number): Promise<void> {
+  s.lose();
+  assert.deepEqual(await s.restore(), ["outdated f"]);
+  assert.deepEqual(await s.texts(), { f: textOf(letter) });
+  assert.equal(millisecondsOf(s.edit("f").mtime), mtime);
+}
+
+for (const source of ["point", "manifest"]) {
+  Deno.test(`contents with a reused version number get their mtime from a ${source}`, async () => {
+    const [s] = await remade();
+    const mtime = write(s, "c");
+    assert.equal(s.edit("f").dataVersion, 2n);
+    await s.copy();
+    if (source === "point") await s.point();
+    write(s, "d");
+    await s.point();
+    await assertRestored(s, "c", mtime);
+  });
+}
+
+Deno.test("contents from before fsck do not get the mtime of a later version with their number", async () => {
+  const [s, mtime] = await remade();
+  for (const letter of ["c", "d"]) {
+    write(s, letter);
+    await s.point();
+  }
+  await assertRestored(s, "b", mtime);
+});
