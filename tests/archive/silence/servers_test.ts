@@ -115,6 +115,27 @@ Deno.test("a bucket whose uploads hang gets only probes for them, and is still r
   assert.deepEqual([...server.objects.keys()], ["a", "c"]);
 });
 
+Deno.test("a probe's upload that cannot be aborted is logged, and swept after a small store", async () => {
+  await using server = new FaultyS3();
+  const log: string[] = [], env = { ...ENV, monitor: new Monitor((line) => log.push(line)) };
+  const settings = v.parse(S3, { s3: `${server.endpoint}/b`, credentials_command: "echo ID:KEY" });
+  using target = new S3Target("t", settings, env, LIMITS);
+  const probed = Promise.withResolvers<void>(), source = sourceOf(new Uint8Array(9000));
+  server.fault = ({ op }, serve) => {
+    if (op === "PUT") return probed.promise.then(serve);
+    if (op !== "abort") return undefined;
+    // The sweep aborts only uploads that are a day old.
+    for (const { at } of server.uploads.values()) at.setTime(0);
+    server.fault = () => {};
+    probed.resolve();
+    return s3Refusal(403, "AccessDenied");
+  };
+  await target.store("a", source);
+  assert.equal(log.length, 1);
+  assert.match(log[0], /an unfinished upload is left: .*cannot abort .*packs\/probe-upload: /);
+  assert.deepEqual([...server.uploads.keys()], []);
+});
+
 const HANGING: Record<string, (call: Call) => boolean> = {
   "only large bodies do": ({ body }) => body.length > 256 << 10,
   "no multipart upload can begin": ({ op }) => op === "begin",

@@ -92,7 +92,8 @@ export class S3Target implements RemovableTarget {
     await upload;
     this.connection.noteStored();
     // Ignore a failed sweep: the object is stored, even if our credentials may not abort uploads.
-    if (source.size > PART_BYTES) await this.#sweep().catch(() => {});
+    const usesParts = source.size > PART_BYTES || this.connection.uploads.hasProbed;
+    if (usesParts) await this.#sweep().catch(() => {});
   }
 
   protected upload(key: string, source: ByteSource): Promise<void> {
@@ -105,8 +106,8 @@ export class S3Target implements RemovableTarget {
   }
 
   /**
-   * Aborts the multipart uploads of packs that crashes have left behind, because their parts are
-   * billed.
+   * Aborts the multipart uploads that crashes and failed aborts have left of packs and probes,
+   * because their parts are billed.
    */
   async #sweep(): Promise<void> {
     const { connection } = this, { bucket: Bucket, prefix } = connection.address;

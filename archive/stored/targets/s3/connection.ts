@@ -284,6 +284,13 @@ export class S3Connection implements Disposable {
     if (this.#noted.size < this.#noted.add(subject).size) this.note(line);
   }
 
+  /** Logs the first failure to abort a multipart upload, because the upload's parts are billed. */
+  noteFailedAbort(key: string, failure: Error): void {
+    const error = failure instanceof TargetError ? failure : this.#failed("abort", key, failure);
+    if (isReply(error, "NoSuchUpload")) return;
+    this.noteOnce("abort", `an unfinished upload is left: ${error.message}`);
+  }
+
   /** Called when an object has been stored, which shows that the server accepts writes. */
   noteStored(): void {
     this.#isRefusing = false;

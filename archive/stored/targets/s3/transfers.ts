@@ -18,6 +18,7 @@ import type { S3Settings } from "../../../base/policy/schema.ts";
 import { slowestMs } from "../../../base/slowest.ts";
 
 export const PACKS = "packs/";
+const PROBE_KEY = `${PACKS}probe-upload`;
 /** A transfer of this size needs several full packets, even with jumbo frames. */
 const PROBE_BYTES = 64 << 10;
 /** The probe of uploads is as large as the real bodies, up to this size. Proxies pass small ones. */
@@ -37,6 +38,7 @@ interface Bucket {
   readonly settings: S3Settings;
   object(key: string): { Bucket: string; Key: string };
   failure(message: string): TargetError;
+  noteFailedAbort(key: string, failure: Error): void;
   /** Runs a probe's requests. Rejects only if the server gives no answer. */
   ask(requests: (s3: S3) => Promise<unknown>): Promise<void>;
 }
@@ -51,6 +53,8 @@ const isBodyMissed = ({ name, $metadata }: S3ServiceException): boolean =>
   name === "RequestTimeout" || name === "IncompleteBody" || $metadata?.httpStatusCode === 408;
 
 export class Uploads implements Disposable {
+  /** Whether a probe has run. Any probe may have left an unfinished upload. */
+  hasProbed = false;
   readonly #liveness: Liveness;
   #probeBytes = PROBE_BYTES;
   #spared = 0;
@@ -66,8 +70,9 @@ export class Uploads implements Disposable {
 
   async #probe(s3: S3, abortSignal: AbortSignal): Promise<void> {
     const { encryption: ServerSideEncryption, kms_key: SSEKMSKeyId } = this.bucket.settings;
-    const object = this.bucket.object(`${PACKS}probe-upload`),
+    const object = this.bucket.object(PROBE_KEY),
       Body = new Uint8Array(this.#probeBytes);
+    this.hasProbed = true;
     const { UploadId } = await s3
       .createMultipartUpload({ ...object, ServerSideEncryption, SSEKMSKeyId }, { abortSignal });
     // AWS requires Content-MD5 in a bucket that locks each new object.
@@ -82,7 +87,8 @@ export class Uploads implements Disposable {
       // AWS reports after 20 s that the body has not arrived, and that small reply gets through.
       throw isBodyMissed(e as S3ServiceException) ? new Error("the body has not arrived") : e;
     } finally {
-      await s3.abortMultipartUpload({ ...object, UploadId }).catch(() => {});
+      await s3.abortMultipartUpload({ ...object, UploadId })
+        .catch((e) => this.bucket.noteFailedAbort(PROBE_KEY, e));
     }
   }
 

@@ -184,10 +184,9 @@ export class Upload {
       const Parts = (await this.#eachPart(upload)).map((ETag, i) => ({ ETag, PartNumber: i + 1 }));
       await this.#complete({ ...upload, MultipartUpload: { Parts } });
     } catch (e) {
-      // Ignore a failure to abort. For a pack, the sweep in bucket.ts aborts the upload later.
-      await connection.request("abort", key, (s3) => s3.abortMultipartUpload(upload)).catch(
-        () => {},
-      );
+      // If a pack's upload cannot be aborted now, the sweep in bucket.ts aborts it later.
+      await connection.request("abort", key, (s3) => s3.abortMultipartUpload(upload))
+        .catch((failure) => connection.noteFailedAbort(key, failure));
       throw e;
     }
   }
