@@ -17,10 +17,15 @@ export class Bytes {
     return this.#chunk.length - this.#used;
   }
 
-  /** Reads exactly `length` bytes, as one array. */
-  take(length: number): Uint8Array | Promise<Uint8Array> {
+  /**
+   * Reads exactly `length` bytes, as one array. Bytes from several chunks are joined in `spare` if
+   * it is large enough, and otherwise in a new buffer.
+   */
+  take(length: number, spare?: Uint8Array): Uint8Array | Promise<Uint8Array> {
     if (length <= this.atHand) return this.upTo(length);
-    const all = new Uint8Array(length);
+    const all = spare && spare.length >= length
+      ? spare.subarray(0, length)
+      : new Uint8Array(length);
     return this.pass(length, (part, at) => all.set(part, at)).then(() => all);
   }
 

@@ -28,7 +28,7 @@ export async function inFlight<T>(
  */
 export async function* resultsInFlight<T, R>(
   most: number,
-  items: AsyncIterable<T>,
+  items: AsyncIterable<T> | Iterable<T>,
   work: (item: T) => Promise<R>,
 ): AsyncIterable<R> {
   const underWay: Promise<R>[] = [], failures: unknown[] = [];

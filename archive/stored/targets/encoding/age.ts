@@ -58,9 +58,8 @@ export class Payload implements ObjectLayout {
     hostCipher().seal(this.#key, this.#nonceOf(chunk), data, sealed);
   }
 
-  decode(chunk: number, sealed: Uint8Array): Uint8Array {
-    const data = hostCipher().open(this.#key, this.#nonceOf(chunk), sealed);
-    if (data !== null) return data;
+  decode(chunk: number, sealed: Uint8Array, into: Uint8Array): void {
+    if (hostCipher().open(this.#key, this.#nonceOf(chunk), sealed, into)) return;
     throw new DamageError(`the encrypted chunk at byte ${this.startOf(chunk)} was changed`);
   }
 }

@@ -13,8 +13,11 @@ export const TAG_BYTES = 16;
 export interface Cipher {
   /** Encrypts `data` into `sealed`, whose length must be that of `data` plus a tag. */
   seal(key: Uint8Array, nonce: Uint8Array, data: Uint8Array, sealed: Uint8Array): void;
-  /** Returns the data in a new buffer, or null if the tag is wrong. */
-  open(key: Uint8Array, nonce: Uint8Array, sealed: Uint8Array): Uint8Array | null;
+  /**
+   * Decrypts `sealed` into `data`, whose length must be that of `sealed` less a tag. Returns false
+   * if the tag is wrong, and `data` must then not be used.
+   */
+  open(key: Uint8Array, nonce: Uint8Array, sealed: Uint8Array, data: Uint8Array): boolean;
 }
 
 const NAME = "chacha20-poly1305", OPTIONS = { authTagLength: TAG_BYTES };
@@ -26,15 +29,15 @@ export const runtimeCipher: Cipher = {
     cipher.final();
     sealed.set(cipher.getAuthTag(), data.length);
   },
-  open(key, nonce, sealed) {
+  open(key, nonce, sealed, data) {
     const decipher = createDecipheriv(NAME, key, nonce, OPTIONS);
     decipher.setAuthTag(sealed.subarray(-TAG_BYTES));
-    const data = decipher.update(sealed.subarray(0, -TAG_BYTES));
+    data.set(decipher.update(sealed.subarray(0, -TAG_BYTES)));
     try {
       decipher.final();
-      return data;
+      return true;
     } catch {
-      return null;
+      return false;
     }
   },
 };
@@ -68,13 +71,13 @@ export function loadOpenSslCipher(): Cipher | null {
       must(evp.EVP_CIPHER_CTX_ctrl(context, GET_TAG, TAG_BYTES, tag));
       sealed.set(tag, data.length);
     },
-    open(key, nonce, sealed) {
-      const data = new Uint8Array(sealed.length - TAG_BYTES);
+    open(key, nonce, sealed, data) {
+      assert(sealed.length === data.length + TAG_BYTES, "a sealed chunk has the wrong length");
       begin(key, nonce, DECRYPT);
       tag.set(sealed.subarray(data.length));
       must(evp.EVP_CIPHER_CTX_ctrl(context, SET_TAG, TAG_BYTES, tag));
       transform(sealed, data, data.length);
-      return evp.EVP_CipherFinal_ex(context, tag, written) === 1 ? data : null;
+      return evp.EVP_CipherFinal_ex(context, tag, written) === 1;
     },
   };
 }

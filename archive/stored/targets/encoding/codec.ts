@@ -21,8 +21,8 @@ export interface ObjectLayout {
    * Returns a block's offset in the encoded object. `startOf(blocks)` is the object's encoded size.
    */
   startOf(block: number): number;
-  /** Returns a new buffer, or throws a DamageError. */
-  decode(block: number, encoded: Uint8Array): Uint8Array;
+  /** Fills `into`, which has the block's decoded size, or throws a DamageError. */
+  decode(block: number, encoded: Uint8Array, into: Uint8Array): void;
 }
 
 export interface Codec {
@@ -58,7 +58,7 @@ export function copyOverlap(part: Uint8Array, at: number, into: Uint8Array, offs
 
 /**
  * Decodes the blocks from `first` up to, but excluding, `end`. `bytes` must contain exactly these
- * blocks.
+ * blocks. The blocks share one buffer, so only the last block stays valid after the next is read.
  */
 export async function* decodeBlocks(
   layout: ObjectLayout,
@@ -66,9 +66,15 @@ export async function* decodeBlocks(
   first: number,
   end: number,
 ) {
+  const sizeOf = (block: number) =>
+    Math.min(layout.blockBytes, layout.size - block * layout.blockBytes);
+  const buffer = new Uint8Array(sizeOf(first));
+  const spare = end - first > 1 ? new Uint8Array(layout.blockBytes) : undefined;
   for (let block = first; block < end; block++) {
     const length = layout.startOf(block + 1) - layout.startOf(block);
-    yield layout.decode(block, await bytes.take(length));
+    const data = buffer.subarray(0, sizeOf(block));
+    layout.decode(block, await bytes.take(length, spare), data);
+    yield data;
   }
   if (!await bytes.isAtEnd()) throw new DamageError(`it goes on after byte ${bytes.position}`);
 }

@@ -17,6 +17,7 @@ import { assert } from "../../../../fs/io/errors.ts";
 import type { Bytes } from "../../../base/bytes.ts";
 import type { Spool, SpoolFile } from "../../../base/env.ts";
 import { DamageError } from "../../../base/errors.ts";
+import { resultsInFlight } from "../../../base/in_flight.ts";
 import type { ByteSource } from "../../../base/target.ts";
 import { blocksIn, type Codec, copyOverlap, type ObjectLayout } from "./codec.ts";
 import { zstdLibrary } from "./zstd_library.ts";
@@ -46,6 +47,11 @@ const rawFrameBytes = (size: number): number =>
 /** A frame is stored raw if compression saves less than this fraction. */
 const LEAST_SAVING = 1 / 64;
 const SAMPLES = 32, SAMPLE_BYTES = 1024;
+/**
+ * How many frames of an object are read and compressed at once. One more than there are processors
+ * keeps all of them busy while a finished frame is spooled.
+ */
+const FRAMES_AT_ONCE = Math.min(4, navigator.hardwareConcurrency) + 1;
 
 /** Yields the headers and blocks of a zstd frame that holds `data` uncompressed. */
 function* rawFrame(data: Uint8Array): Iterable<Uint8Array> {
@@ -62,35 +68,34 @@ function* rawFrame(data: Uint8Array): Iterable<Uint8Array> {
 }
 
 /**
- * Returns the contents of `frame` if it is a `rawFrame` of `size` bytes, and otherwise null. This
- * is much faster than calling zstd.
+ * Fills `data` with the contents of `frame`, if that is a `rawFrame` of the same size, and returns
+ * whether it is. This is much faster than calling zstd.
  */
-function fromRawFrame(frame: Uint8Array, size: number): Uint8Array | null {
-  if (frame.length !== rawFrameBytes(size)) return null;
-  const data = new Uint8Array(size);
+function fromRawFrame(frame: Uint8Array, data: Uint8Array): boolean {
+  if (frame.length !== rawFrameBytes(data.length)) return false;
   let at = 0;
   for (const part of rawFrame(data)) {
     const found = frame.subarray(at, at += part.length);
     if (part.buffer === data.buffer) part.set(found);
-    else if (Buffer.compare(part, found) !== 0) return null;
+    else if (Buffer.compare(part, found) !== 0) return false;
   }
-  return data;
+  return true;
 }
 
 /** Returns the compressed frame, or null if compression saves too little. */
-function compress(data: Uint8Array): Uint8Array | null {
-  const frame = zstdLibrary().compress(data);
+async function compress(data: Uint8Array): Promise<Uint8Array | null> {
+  const frame = await zstdLibrary().compress(data);
   return frame.length < data.length * (1 - LEAST_SAVING) ? frame : null;
 }
 
 /**
  * Estimates whether `data` is compressible, from evenly spaced samples that total 1/32 of a frame.
  */
-function mayCompress(data: Uint8Array): boolean {
+async function mayCompress(data: Uint8Array): Promise<boolean> {
   const step = Math.max(SAMPLE_BYTES, Math.floor(data.length / SAMPLES));
   const samples = Array.from({ length: SAMPLES }, (_, i) => data.subarray(i * step))
     .map((rest) => rest.subarray(0, SAMPLE_BYTES));
-  return compress(Buffer.concat(samples)) !== null;
+  return await compress(Buffer.concat(samples)) !== null;
 }
 
 /** The total size of all frames that this process currently keeps in the spool. */
@@ -168,18 +173,27 @@ const frameBuffer = ({ size }: ByteSource) => new Uint8Array(Math.min(size, FRAM
 async function makeFrames(source: ByteSource, spooled: SpooledFrames): Promise<Frame[]> {
   const count = blocksIn(source.size, FRAME_BYTES), frames: Frame[] = [];
   assert(count <= MOST_FRAMES, "an object is too large to be compressed");
-  const buffer = frameBuffer(source);
-  for (let at = tableBytes(count); frames.length < count; at += frames.at(-1)!.length) {
-    const data = await contentsOf(source, frames.length, buffer);
-    const frame = frames.at(-1)?.isRaw && !mayCompress(data) ? null : compress(data);
+  const buffers: Uint8Array[] = [];
+  const encode = async (nr: number) => {
+    const buffer = buffers.pop() ?? frameBuffer(source), followsRaw = frames.at(-1)?.isRaw;
+    const data = await contentsOf(source, nr, buffer), crc = crc32(data);
+    const frame = followsRaw && !await mayCompress(data) ? null : await compress(data);
+    buffers.push(buffer);
+    return { frame, crc, length: frame?.length ?? rawFrameBytes(data.length) };
+  };
+  let at = tableBytes(count);
+  for await (
+    const { frame, crc, length } of resultsInFlight(FRAMES_AT_ONCE, Array(count).keys(), encode)
+  ) {
     frames.push({
       at,
-      length: frame?.length ?? rawFrameBytes(data.length),
-      crc: crc32(data),
+      length,
+      crc,
       isRaw: frame === null,
       // An object of one frame is not worth a spool file.
       spooledAt: frame === null || count === 1 ? null : await spooled.add(frame),
     });
+    at += length;
   }
   return frames;
 }
@@ -201,7 +215,7 @@ function framedSource(
       own = {
         nr,
         buffer,
-        parts: frames[nr].isRaw ? [...rawFrame(data)] : [compress(data) ?? data],
+        parts: frames[nr].isRaw ? [...rawFrame(data)] : [await compress(data) ?? data],
       };
     }
     let { at } = frames[nr];
@@ -248,11 +262,9 @@ async function readTable(bytes: Bytes): Promise<ObjectLayout> {
     blockBytes: FRAME_BYTES,
     blocks,
     startOf: (nr) => starts[nr],
-    decode(nr, frame) {
-      const length = Math.min(FRAME_BYTES, size - nr * FRAME_BYTES);
-      const data = fromRawFrame(frame, length) ?? zstdLibrary().decompress(frame, length);
-      const crc = rows.readUInt32LE(nr * ROW_BYTES + 4);
-      if (data?.length === length && crc32(data) === crc) return data;
+    decode(nr, frame, into) {
+      const isFilled = fromRawFrame(frame, into) || zstdLibrary().decompress(frame, into);
+      if (isFilled && crc32(into) === rows.readUInt32LE(nr * ROW_BYTES + 4)) return;
       throw new DamageError(`the frame for byte ${nr * FRAME_BYTES} does not unpack as it claims`);
     },
   };

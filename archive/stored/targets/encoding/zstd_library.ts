@@ -13,11 +13,17 @@ const LEVEL = 1;
  * input's size.
  */
 const MOST_WINDOW_LOG = 23;
+/** Smaller data is compressed in this thread, since another thread would cost more than it saves. */
+const LEAST_THREAD_BYTES = 64 << 10;
 
 export interface ZstdLibrary {
-  compress(data: Uint8Array): Uint8Array;
-  /** Returns at most `size` bytes, or null if the frame is refused. */
-  decompress(frame: Uint8Array, size: number): Uint8Array | null;
+  /**
+   * Compresses `data`, which must not change until the promise has settled. With the host's
+   * libzstd, large data is compressed in another thread, so several calls can run at once.
+   */
+  compress(data: Uint8Array): Promise<Uint8Array>;
+  /** Fills `into`. Returns false if the frame is refused, or if its contents have another size. */
+  decompress(frame: Uint8Array, into: Uint8Array): boolean;
 }
 
 /** The runtime's zstd is much slower if its output does not fit into one chunk. */
@@ -25,22 +31,29 @@ const chunkSizeFor = (size: number): number => size + 1024;
 
 export const runtimeZstd: ZstdLibrary = {
   compress: (data) =>
-    zstdCompressSync(data, {
+    Promise.resolve(zstdCompressSync(data, {
       chunkSize: chunkSizeFor(data.length),
       params: { [constants.ZSTD_c_compressionLevel]: LEVEL },
-    }),
-  decompress(frame, size) {
+    })),
+  decompress(frame, into) {
     try {
-      return zstdDecompressSync(frame, {
-        chunkSize: chunkSizeFor(size),
-        maxOutputLength: Math.max(1, size),
+      const data = zstdDecompressSync(frame, {
+        chunkSize: chunkSizeFor(into.length),
+        maxOutputLength: Math.max(1, into.length),
         params: { [constants.ZSTD_d_windowLogMax]: MOST_WINDOW_LOG },
       });
+      into.set(data);
+      return data.length === into.length;
     } catch {
-      return null;
+      return false;
     }
   },
 };
+
+const COMPRESS = {
+  parameters: ["pointer", "buffer", "usize", "buffer", "usize", "i32"],
+  result: "isize",
+} as const;
 
 /**
  * The functions of libzstd. The sizes that they return are declared as signed, so that libzstd's
@@ -50,15 +63,19 @@ const CALLS = {
   ZSTD_createCCtx: { parameters: [], result: "pointer" },
   ZSTD_createDCtx: { parameters: [], result: "pointer" },
   ZSTD_compressBound: { parameters: ["usize"], result: "isize" },
-  ZSTD_compressCCtx: {
-    parameters: ["pointer", "buffer", "usize", "buffer", "usize", "i32"],
-    result: "isize",
-  },
+  ZSTD_compressCCtx: COMPRESS,
+  compressInThread: { ...COMPRESS, name: "ZSTD_compressCCtx", nonblocking: true },
   ZSTD_decompressDCtx: {
     parameters: ["pointer", "buffer", "usize", "buffer", "usize"],
     result: "isize",
   },
 } as const;
+
+/** The memory for one compression at a time: libzstd's context, and room for the frame. */
+interface Encoder {
+  readonly context: Deno.PointerValue;
+  room: Uint8Array;
+}
 
 const withLength = (bytes: Uint8Array) => [bytes, BigInt(bytes.length)] as const;
 
@@ -80,21 +97,26 @@ export function loadHostZstd(): ZstdLibrary | null {
   } catch {
     return null;
   }
-  const encoder = c.ZSTD_createCCtx(), decoder = c.ZSTD_createDCtx();
-  let room = new Uint8Array(0);
+  const decoder = c.ZSTD_createDCtx(), idle: Encoder[] = [], busy = new Map<Encoder, Uint8Array>();
   return {
-    compress(data) {
+    async compress(data) {
+      const encoder = idle.pop() ?? { context: c.ZSTD_createCCtx(), room: new Uint8Array(0) };
       const most = Number(c.ZSTD_compressBound(BigInt(data.length)));
-      if (room.length < most) room = new Uint8Array(most);
-      const length = c.ZSTD_compressCCtx(encoder, ...withLength(room), ...withLength(data), LEVEL);
+      if (encoder.room.length < most) encoder.room = new Uint8Array(most);
+      const { context, room } = encoder;
+      const call = data.length < LEAST_THREAD_BYTES ? c.ZSTD_compressCCtx : c.compressInThread;
+      // Keep `data` referenced, or the garbage collector could free it while the thread reads it.
+      busy.set(encoder, data);
+      const length = await call(context, ...withLength(room), ...withLength(data), LEVEL);
+      busy.delete(encoder);
+      idle.push(encoder);
       assert(length > 0, "a call of libzstd has failed");
       return room.slice(0, Number(length));
     },
-    decompress(frame, size) {
-      if (hasLargeWindow(frame)) return null;
-      const data = new Uint8Array(size);
-      const length = c.ZSTD_decompressDCtx(decoder, ...withLength(data), ...withLength(frame));
-      return length < 0 ? null : data.subarray(0, Number(length));
+    decompress(frame, into) {
+      if (hasLargeWindow(frame)) return false;
+      const length = c.ZSTD_decompressDCtx(decoder, ...withLength(into), ...withLength(frame));
+      return Number(length) === into.length;
     },
   };
 }

@@ -22,10 +22,12 @@ Deno.test("both ciphers give the same bytes, and refuse a changed text, tag, non
     assert.deepEqual(sealed, other);
     for (const cipher of ciphers) {
       for (const [bytes, at] of [[sealed, 0], [sealed, length], [nonce, 11], [key, 0]] as const) {
+        const opened = new Uint8Array(length);
         bytes[at] ^= 1;
-        assert.equal(cipher.open(key, nonce, sealed), null);
+        assert.equal(cipher.open(key, nonce, sealed, opened), false);
         bytes[at] ^= 1;
-        assert.deepEqual(new Uint8Array(cipher.open(key, nonce, sealed)!), data);
+        assert.equal(cipher.open(key, nonce, sealed, opened.fill(0)), true);
+        assert.deepEqual(opened, data);
       }
     }
   }

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
+import { setImmediate } from "node:timers/promises";
 import { crc32 } from "node:zlib";
 import { Decrypter } from "age-encryption";
 import { Bytes } from "../../../../../archive/base/bytes.ts";
@@ -64,7 +65,10 @@ Deno.test("our reader decrypts what age has made, which the archive does not tak
     const plain = MIXED.subarray(0, size), theirs = sh(`age -r ${KEY.publicKey}`, plain);
     const bytes = new Bytes(chunksOf(sourceOf(theirs))), head = await readAgeHead(bytes);
     const payload = new Payload(size, await decrypter.decryptHeader(head.header), head);
-    const chunks = await Array.fromAsync(decodeBlocks(payload, bytes, 0, payload.blocks));
+    const chunks = await Array.fromAsync(
+      decodeBlocks(payload, bytes, 0, payload.blocks),
+      (one) => one.slice(),
+    );
     assert.ok(Buffer.concat(chunks).equals(plain));
     const site = new Site();
     site.places.a.objects.set(PACK, theirs);
@@ -291,5 +295,44 @@ Deno.test("a key file that is missing, open to others or no key file gets one li
   }
   for (const encrypt of [keyFile(text, 0o440), keyFile(`\ufeff${text.replaceAll("\n", "\r\n")}`)]) {
     await targetOf(new Site(), { encrypt }).prepare();
+  }
+});
+
+Deno.test("several frames are compressed at once, and they are stored in order", async () => {
+  const bytes = halfRandom(12 * MIB + 5), site = new Site(), plain = sourceOf(bytes);
+  let reading = 0, most = 0;
+  const read = async (into: Uint8Array, offset: number) => {
+    most = Math.max(most, ++reading);
+    // The even frames take longer, so that the odd ones overtake them.
+    for (let turns = offset / MIB % 2 === 0 ? 50 : 1; turns > 0; turns--) await setImmediate();
+    await plain.read(into, offset);
+    reading--;
+  };
+  await targetOf(site, { compress: "zstd" }).store(PACK, { size: bytes.length, read });
+  assert.ok(most >= 2 && most <= 5, `${most} frames at once`);
+  assert.ok(sh("zstd -dc", site.places.a.objects.get(PACK)).equals(bytes));
+});
+
+Deno.test("a store whose source fails at one frame ends after its other reads, and stores nothing", async () => {
+  const plain = sourceOf(halfRandom(8 * MIB)), site = new Site();
+  let reading = 0;
+  const read = async (into: Uint8Array, offset: number) => {
+    if (offset === 2 * MIB) throw new DamageError("unreadable");
+    reading++;
+    for (let turns = 0; turns < 20 * offset / MIB; turns++) await setImmediate();
+    await plain.read(into, offset);
+    reading--;
+  };
+  await assert.rejects(targetOf(site, BOTH).store(PACK, { size: plain.size, read }), /unreadable/);
+  assert.equal(reading, 0);
+  assert.equal(site.places.a.objects.has(PACK), false);
+});
+
+Deno.test("an object is decoded into one buffer, however many blocks it has", async () => {
+  for (const settings of Object.values(ENCODINGS)) {
+    const target = targetOf((await stored(settings)).site, settings);
+    const buffers = await Array.fromAsync(target.read(PACK), ({ buffer }) => buffer);
+    assert.ok(buffers.length > 4);
+    assert.equal(new Set(buffers).size, 1);
   }
 });

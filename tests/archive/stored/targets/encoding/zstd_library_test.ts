@@ -11,24 +11,31 @@ import {
 const LIBRARIES = [loadHostZstd()!, runtimeZstd];
 const text = (size: number) => Buffer.alloc(size, randomBytes(300).toString("hex"));
 
-Deno.test("the host's zstd and the runtime's unpack each other's frames", () => {
+function unpack(reader, frame, size) {
+  const data = new Uint8Array(size);
+  return reader.decompress(frame, data) ? data : null;
+}
+
+Deno.test("the host's zstd and the runtime's unpack each other's frames", async () => {
   const all = [text(0), text(1), text(1 << 20), randomBytes(1 << 20), text(5000)];
   for (const writer of LIBRARIES) {
-    // All frames are made first, since a later one must not overwrite an earlier one.
-    for (const [i, frame] of all.map((data) => writer.compress(data)).entries()) {
+    // All frames are made at once, since one call must not disturb another.
+    const frames = await Promise.all(all.map((data) => writer.compress(data)));
+    for (const [i, frame] of frames.entries()) {
       for (const reader of LIBRARIES) {
-        assert.ok(all[i].equals(reader.decompress(frame, all[i].length)!));
+        assert.ok(all[i].equals(unpack(reader, frame, all[i].length)!));
       }
     }
   }
 });
 
-Deno.test("each zstd refuses a frame that is too large, cut off or none, and then reads a sound one", () => {
-  const data = text(300_000), frame = runtimeZstd.compress(data);
+Deno.test("each zstd refuses a frame that is too large, cut off or none, and then reads a sound one", async () => {
+  const data = text(300_000), frame = await runtimeZstd.compress(data);
   for (const reader of LIBRARIES) {
-    assert.equal(reader.decompress(frame, data.length - 1), null);
-    assert.equal(reader.decompress(text(100), data.length), null);
-    assert.notEqual(reader.decompress(frame.subarray(0, -1), data.length)?.length, data.length);
-    assert.ok(data.equals(reader.decompress(frame, data.length)!));
+    assert.equal(unpack(reader, frame, data.length - 1), null);
+    assert.equal(unpack(reader, text(100), data.length), null);
+    assert.equal(unpack(reader, frame, data.length + 1), null);
+    assert.equal(unpack(reader, frame.subarray(0, -1), data.length), null);
+    assert.ok(data.equals(unpack(reader, frame, data.length)!));
   }
 });
