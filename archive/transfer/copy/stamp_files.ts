@@ -8,6 +8,8 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeChange, Link, Volume } from "../../../fs/live/volume.ts";
 import { noteRulesUsed } from "../../stored/state/rules.ts";
 import type { Agent } from "../../agent.ts";
+import { resultsInFlight } from "../../base/in_flight.ts";
+import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { dataKeyOf } from "../../stored/pack/editions.ts";
 import { changeAll, describeReadable } from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
@@ -29,7 +31,9 @@ import { forgetNames } from "./names.ts";
 
 /** The time that a file's copy is always allowed to take, however short `catalog.keep` is. */
 const LEAST_PATIENCE_MS = 86_400_000;
-const STAMP_BATCH = 2048;
+const STAMP_BATCH = 1024;
+/** While the mount changes one batch of files, this process prepares the other. */
+const BATCHES_AT_ONCE = 2;
 
 /** A file whose last piece is in a pack, and that waits for its stamp. */
 export interface FileToStamp {
@@ -92,12 +96,15 @@ export async function stampFiles(
   files.sort((a, b) => a.outcome.ino - b.outcome.ino);
   const stamps = files.map(({ stamp }) => stamp);
   await noteRulesUsed(agent, stamps);
-  for (let i = 0; i < files.length; i += STAMP_BATCH) {
-    const batch = files.slice(i, i + STAMP_BATCH);
+  const stamp = async (batch: FileToStamp[]) => {
     requireUnreclaimed(agent, batch);
     const overtaken = await changesOfOvertaken(volume, batch, options.readAfter);
     const changes = batch.map((file) => overtaken.get(file.outcome.ino) ?? changeOf(file));
-    (await volume.change(changes)).forEach((failure, k) => {
+    return { batch, failures: await volume.change(changes) };
+  };
+  const results = resultsInFlight(BATCHES_AT_ONCE, batchesOf(files, STAMP_BATCH), stamp);
+  for await (const { batch, failures } of results) {
+    failures.forEach((failure, k) => {
       if (failure?.errno === ENOENT) return;
       const { outcome, storedBytes, stamp: { dataSeq, size }, lastUse } = batch[k];
       if (failure) {

@@ -33,8 +33,14 @@ const STATE_WORDS = 8, CONTEXT_WORDS = 28;
 /** Reused output buffers. Passing a new small buffer to C takes as long as hashing a kilobyte. */
 const CHECKSUM = Buffer.alloc(32), TAG = Buffer.alloc(16), WRITTEN = new Int32Array(1);
 
+/** Returns memory for a `SHA256_CTX` from the runtime's pool of buffers, for the same reason. */
+function newContext(): Uint32Array {
+  const { buffer, byteOffset } = Buffer.allocUnsafe(4 * CONTEXT_WORDS);
+  return new Uint32Array(buffer, byteOffset, CONTEXT_WORDS);
+}
+
 class OpenSslSha256 implements ResumableSha256 {
-  readonly #context = new Uint32Array(CONTEXT_WORDS);
+  readonly #context = newContext();
 
   constructor(private readonly ssl: OpenSsl, from: Midstate | null) {
     must(ssl.SHA256_Init!(this.#context));
