@@ -8,3 +8,6 @@
  * collection. V8 does not track copies in this way.
  */
 export const shortLived = <T extends object>(literal: T): T => ({ ...literal });
+
+/** Returns an empty list. Unlike the literal `[]`, V8 does not track it (see `shortLived`). */
+export const shortLivedList = <T>(): T[] => Array.of<T>();

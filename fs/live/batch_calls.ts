@@ -37,7 +37,7 @@ import { Inode } from "../../format/items.ts";
 import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { MAP_BYTES } from "../../format/writer_maps.ts";
 import { FsError } from "../io/errors.ts";
-import { shortLived } from "../io/short_lived.ts";
+import { shortLived, shortLivedList } from "../io/short_lived.ts";
 import { addressOf } from "../sys/c_values.ts";
 import { SpareBuffers } from "./buffers.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
@@ -224,7 +224,7 @@ async function readRecords(root: Descriptor, inos: number[], flags: number) {
       // that it had seen that change, although the earlier records lack it.
       const fields = decodeFields(one.ino, out), { links } = one.info ??= shortLived(fields);
       for (let list; (list = out.u32()) !== END;) {
-        if (list === LINKS) links.push({ parent: out.u64(), name: out.text() });
+        if (list === LINKS) links.push(shortLived({ parent: out.u64(), name: out.text() }));
         else if (list === XATTRS) keep(one, out.text(), out.text());
         else one.allocation = withBlocks(one.allocation, out);
       }
@@ -244,10 +244,11 @@ const withBlocks = (
   behindEnd: behindEnd + out.u64() * SM_SIZE,
 });
 
-const timeAt = (v: DataView, o: number): Time => ({
-  sec: v.getInt32(o + 4, true) * 2 ** 32 + v.getUint32(o, true),
-  nsec: v.getUint32(o + 8, true),
-});
+const timeAt = (v: DataView, o: number): Time =>
+  shortLived({
+    sec: v.getInt32(o + 4, true) * 2 ** 32 + v.getUint32(o, true),
+    nsec: v.getUint32(o + 8, true),
+  });
 
 function decodeFields(ino: number, out: BatchReader): Description {
   const { view } = out, at = out.skip(Inode.SIZE), inode = new Inode(view, at, out.at);
@@ -271,7 +272,7 @@ function decodeFields(ino: number, out: BatchReader): Description {
     offlineBlocks: inode.offlineBlocks,
     project: inode.proj,
     retention: inode.hasRetention,
-    links: [],
+    links: shortLivedList(),
     xattrs: new Map(),
     target: isLink ? target : null,
   };

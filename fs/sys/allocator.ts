@@ -1,7 +1,7 @@
 /** Tunes the C library's `malloc`, from which the runtime gets the memory of buffers. */
 
 const M_TRIM_THRESHOLD = -1, M_MMAP_THRESHOLD = -3;
-const LARGE_BYTES = 2 << 20;
+const LARGE_BYTES = 1 << 20;
 
 /**
  * Makes `malloc` return large buffers to the system when they are garbage collected. By default,

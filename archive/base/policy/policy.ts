@@ -147,16 +147,26 @@ export function effectiveRule(
   { size, uid, project }: Omit<RuleInput, "path">,
   paths: readonly string[],
 ): EffectiveRule {
-  const rules: number[] = [], copies: string[] = [];
-  let release = true;
-  for (const path of paths) {
-    const nr = policy.rules.findIndex((rule) => rule.matches({ path, size, uid, project })) + 1;
-    if (nr === 0 || rules.includes(nr)) continue;
-    const rule = policy.rules[nr - 1]!;
-    rules.push(nr);
-    copies.push(...rule.copies.filter((name) => !copies.includes(name)));
-    release &&= rule.release;
-  }
+  const numberOf = (path: string) =>
+    policy.rules.findIndex((rule) => rule.matches({ path, size, uid, project })) + 1;
+  if (paths.length !== 1) return combined(policy, paths.map(numberOf));
+  const known = singleRules.get(policy) ?? [], nr = numberOf(paths[0]);
+  if (known.length === 0) singleRules.set(policy, known);
+  return known[nr] ??= combined(policy, [nr]);
+}
+
+/**
+ * The effective rules of files with one path, by the rule's number. Such files share these objects,
+ * which would otherwise take as much memory as the files' inodes.
+ */
+const singleRules = new WeakMap<Policy, EffectiveRule[]>();
+
+/** Combines the rules with these numbers. The number 0 stands for a path that matches no rule. */
+function combined(policy: Policy, numbers: readonly number[]): EffectiveRule {
+  const rules = [...new Set(numbers)].filter((nr) => nr > 0);
+  const matched = rules.map((nr) => policy.rules[nr - 1]);
+  const copies = [...new Set(matched.flatMap((rule) => rule.copies))];
+  const release = matched.every((rule) => rule.release);
   return { rules, copies, release, ...stagingBy(policy, rules) };
 }
 

@@ -14,7 +14,7 @@ import { textOfBytes } from "../../../format/text.ts";
 import { Bytes } from "../../base/bytes.ts";
 import { DamageError } from "../../base/errors.ts";
 import { type Hashers, inThisThread } from "../../base/hasher.ts";
-import { manifestPath, MAX_MANIFEST_BYTES, parseManifest } from "./manifest.ts";
+import { manifestPath, MAX_MANIFEST_BYTES, scanManifest } from "./manifest.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 import {
   announcesList,
@@ -63,17 +63,19 @@ export async function checkPack(
     const seal = createHash("sha256"), seen: MemberDigest[] = [];
     const size = await readMembers(bytes, seal, pack, seen, hashers);
     const manifest = new Uint8Array(await bytes.take(atMost(size, MAX_MANIFEST_BYTES, bytes)));
-    const { entries, trailer } = parseManifest(manifest, pack.id);
+    const { entries, trailer } = scanManifest(manifest, pack.id);
     const found = seal.update(manifest.subarray(0, trailer.length)).digest("hex");
-    if (found !== pack.seal || found !== trailer.seal || entries.length !== seen.length) {
-      throw new DamageError("its headers have a wrong checksum");
-    }
-    entries.forEach(({ path, piece }, i) => {
-      const data = seen[i];
+    const wrongHeaders = () => new DamageError("its headers have a wrong checksum");
+    if (found !== pack.seal || found !== trailer.seal) throw wrongHeaders();
+    const members = seen.values();
+    for (const { path, piece } of entries) {
+      const data = members.next().value;
+      if (data === undefined) throw wrongHeaders();
       const isRight = "sha256" in data ? data.sha256 === piece.sha256 : data.hasItsFingerprint;
-      if (isRight && data.at === piece.at && data.length === piece.length) return;
+      if (isRight && data.at === piece.at && data.length === piece.length) continue;
       throw new DamageError(`${path} at byte ${piece.at} has a wrong checksum`);
-    });
+    }
+    if (!members.next().done) throw wrongHeaders();
     const end = await bytes.take(paddingOf(size) + 2 * TAR_BLOCK);
     if (end.some(Boolean) || !await bytes.isAtEnd()) throw new DamageError("its end is damaged");
     return manifest;

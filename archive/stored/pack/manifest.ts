@@ -242,11 +242,27 @@ function trailerIn(bytes: Uint8Array): { trailer: Trailer; from: number; to: num
 }
 
 export function parseManifest(bytes: Uint8Array, pack: string): Manifest {
+  const { head, entries, trailer } = scanManifest(bytes, pack);
+  return { head, entries: [...entries], trailer };
+}
+
+function* linesOf(body: Uint8Array): Generator<string, void> {
+  for (let at = 0, end; at < body.length; at = end + 1) {
+    end = body.indexOf(NEWLINE, at);
+    yield textOfBytes(body.subarray(at, end));
+  }
+}
+
+/**
+ * Like `parseManifest`, but parses and checks each entry only when the caller takes it. A caller
+ * that keeps no entries thus needs no memory for them.
+ */
+export function scanManifest(bytes: Uint8Array, pack: string) {
   const { trailer, from, to } = trailerIn(bytes), body = bytes.subarray(0, from);
   if (to !== bytes.length || from !== trailer.length || sha256Of(body) !== trailer.sha256) {
     throw new DamageError("the manifest has a wrong checksum");
   }
-  const [first, ...lines] = textOfBytes(body).slice(0, -1).split("\n");
+  const lines = linesOf(body), first = lines.next().value ?? "";
   const { format } = parseLine(first, "head", (h: PackHead) => isCount(h.format));
   if (format < 1 || format > NEWEST_FORMAT) {
     throw new NotUnderstoodError(`pack ${pack} has format ${format}: it needs a newer scoutfs`);
