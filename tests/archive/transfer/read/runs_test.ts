@@ -107,6 +107,22 @@ Deno.test("`stage` describes and changes each file twice, in a few calls and com
   assert.ok(counts.calls <= 7 && reads.length <= 3 && rig.disk.seq - seq <= 2);
 });
 
+Deno.test("only five long runs of a list are in memory at once", async () => {
+  const rig = await Rig.make(["a"], { packBytes: 16 << 20 });
+  const files = Array.from({ length: 24 }, (_, i) => rig.file(`f${i}`, 512 << 10));
+  await rig.release({ wait: true });
+  let reading = 0, most = 0;
+  rig.step = async (what) => {
+    if (!/read packs/.test(what)) return;
+    most = Math.max(most, ++reading);
+    await rig.sleep(100);
+    reading--;
+  };
+  await rig.stage();
+  for (const file of files) file.reads();
+  assert.equal(most, 5);
+});
+
 Deno.test("the files of a run are held until `stage` has ended", async () => {
   const { rig, files } = await released(["a"], 4 << 20, 5);
   let refused = "";
