@@ -54,6 +54,9 @@ const LEAST_CHUNKS = 320;
 const FRESH = 2;
 const NO_GRANT = -1;
 
+/** Says whether the data of a request is likely to be read from this cache again. */
+export type DataUse = "repeated" | "cachedByReader" | "once";
+
 /** Blocks that are read together. A *place* is a block's index in the memory: slot × 16 + 0…15. */
 class Load {
   /** The ranges of consecutive blocks to read. Each range lies within one slot of the cache. */
@@ -141,13 +144,13 @@ export class DataCache {
   // ---- a request: `begin`, any number of `read`s, `finish` ----
 
   /**
-   * Begins a request, after which earlier windows must not be used. `isKept` says that the reader
-   * caches the data itself.
+   * Begins a request, after which earlier windows must not be used. The chunks of data that is read
+   * only once are reused first. So are those of data that the reader caches itself, but only on a
+   * slow device, which needs the memory for reading ahead.
    */
-  begin(isKept = false): void {
-    // If the reader caches the data itself, reuse its chunks first. Do that only on a slow device,
-    // which needs the memory for reading ahead.
-    this.#finished = isKept && !this.#queue.isQuick ? [] : null;
+  begin(use: DataUse = "repeated"): void {
+    const isSpent = use === "once" || use === "cachedByReader" && !this.#queue.isQuick;
+    this.#finished = isSpent ? [] : null;
     this.#epoch++;
     this.#missing = null;
     if (this.#awaited.length > 0) this.#awaited = [];

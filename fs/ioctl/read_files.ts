@@ -68,7 +68,7 @@ export async function readFiles(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
       run((op) => {
         const h = wantedFile(op, fs, file);
         parts.clear();
-        fs.dataCache.begin(true);
+        fs.dataCache.begin("once");
         readBlocks(op, fs, h, 0, blocksOf(file.size), parts);
         awaitData(op, fs);
         parts.trim(0, file.size);

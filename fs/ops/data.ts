@@ -166,7 +166,7 @@ function readOnce(op: Op, fs: Fs, rq: ReadRequest, parts: ReadParts): number | O
   const { offset, length } = rq;
   assert(length <= MAX_IO_BYTES, "a read request is larger than one may be");
   const mode = rq.fillMode === undefined ? LOCK_READ : rq.fillMode();
-  fs.dataCache.begin(rq.fillMode !== undefined || rq.direct === true);
+  fs.dataCache.begin(rq.fillMode !== undefined || rq.direct ? "cachedByReader" : "repeated");
   if (mode === LOCK_READ && readAgain(op, fs, rq, parts)) return length;
   const h = getFile(op, fs, rq.ino, mode);
   const first = Math.floor(offset / SM_SIZE);

@@ -6,7 +6,7 @@ import { Buffer } from "node:buffer";
 import assert from "node:assert/strict";
 import { SM_SIZE } from "../../../format/constants.ts";
 import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
-import { DataCache } from "../../../fs/engine/data_cache.ts";
+import { DataCache, type DataUse } from "../../../fs/engine/data_cache.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
 import { MemDevice } from "../../../fs/io/memory_device.ts";
 import { write } from "../../../fs/ops/data.ts";
@@ -37,13 +37,13 @@ async function readAll(
   blkno: number,
   len: number,
   grant: number,
-  isKept = false,
+  use?: DataUse,
 ): Promise<Uint8Array> {
   const parts = new ReadParts();
-  cache.begin(isKept);
+  cache.begin(use);
   cache.read(blkno, len, grant, parts);
   const coming = cache.finish();
-  if (coming !== null) return await coming.then(() => readAll(cache, blkno, len, grant, isKept));
+  if (coming !== null) return await coming.then(() => readAll(cache, blkno, len, grant, use));
   const bytes = new Uint8Array(len * SM_SIZE);
   assert.equal(parts.length, bytes.length);
   parts.moveTo(bytes);
@@ -217,10 +217,19 @@ Deno.test("data cache: what the kernel has cached makes room before new memory i
   const { cache } = filledCache(4096);
   await readAll(cache, 0, 256, 1);
   for (let b = 256; b < 4096; b += 256) {
-    assert.ok(Buffer.compare(await readAll(cache, b, 256, 1, true), blocks(b, 256, 1)) === 0);
+    const bytes = await readAll(cache, b, 256, 1, "cachedByReader");
+    assert.ok(Buffer.compare(bytes, blocks(b, 256, 1)) === 0);
   }
   assert.equal(cache.blocks, 512);
   const { reads } = cache.counts;
   await readAll(cache, 0, 256, 1);
   assert.equal(cache.counts.reads, reads);
+});
+
+Deno.test("data cache: on a quick device, only data that is read once makes room", async () => {
+  for (const [use, kept] of [["once", 256], ["cachedByReader", 4096]] as const) {
+    const cache = new DataCache(new DirectQueue(new MemDevice(4096 * SM_SIZE)), 20 << 20);
+    for (let b = 0; b < 4096; b += 256) await readAll(cache, b, 256, 1, use);
+    assert.equal(cache.blocks, kept, use);
+  }
 });
