@@ -63,10 +63,7 @@ class Tally {
   obstacle: string | null = null;
   /** The number of files that could not be staged yet. */
   later = 0;
-  /**
-   * True if another round must confirm the result. For example, a file that was online may have
-   * been released just before it got its hold.
-   */
+  /** True if the stager has skipped a file, so that another round must find out why. */
   needsCheck = false;
   /**
    * The staging work in bytes, for estimating the remaining time. `all` covers every file that was
@@ -147,8 +144,7 @@ export class Serving {
         signal: this.dependencies.signal,
         isHeld: keepMs > 0,
         termsOf: (file) => this.#termsOf(file),
-        // If the stager skips a file, run another round. That round records why the file is gone,
-        // or finds that it was cancelled.
+        // The next round records why the file is gone, or finds that it was cancelled.
         onSkipped: () => tally.needsCheck = true,
         onUnreadable: async (nr, failure) => {
           this.dependencies.tell(failure);
@@ -215,20 +211,7 @@ export class Serving {
     const isFirst = this.#tally === null, { tell } = this.dependencies;
     const places = entries.map(() => this.#places.next().value ?? NaN);
     const unplaced = entries.filter((_, i) => !notes.has(i) && isNaN(places[i]));
-    const { files, unreadable } = await survey(agent, unplaced);
-    const found = new Map<number, SurveyedFile | FsError>(
-      files.map((file) => [file.info.ino, file]),
-    );
-    for (const { ino, error } of unreadable) found.set(ino, error);
-    const unheld = files.filter((file) => owner === undefined || smallPieceOf(file) === null)
-      .map(({ info }) => info).filter(({ xattrs }) => !xattrs.has(this.#hold));
-    const versions = new Map(entries.map(({ ino, version }) => [ino, version]));
-    await changeAll(
-      agent.volume,
-      unheld.map(({ ino }) => ({ ino, set: [[this.#hold, versions.get(ino)!]] })),
-    );
-    if (unheld.length > 0) await this.#followNewNotes(part);
-    tally.needsCheck ||= unheld.some(({ offlineBlocks }) => offlineBlocks === 0);
+    const found = await this.#surveyAndHold(agent, part, unplaced);
 
     const isLate = owner === undefined && agent.clock.now() >= head.createdAt + MOST_STAGING_MS;
     // A request without a time to keep has no share of the device (limits.ts). So it must not hold
@@ -261,6 +244,31 @@ export class Serving {
     });
     await this.#addNotes(tally, part, newNotes);
     return offline;
+  }
+
+  /** Sets the holds of some entries of `part`, and returns the state of their files by inode. */
+  async #surveyAndHold(agent: Agent, part: RequestPart, entries: readonly RequestEntry[]) {
+    const found = new Map<number, SurveyedFile | FsError>();
+    const find = async (some: readonly { ino: number }[]) => {
+      const { files, unreadable } = await survey(agent, some);
+      for (const { ino } of some) found.delete(ino);
+      for (const file of files) found.set(file.info.ino, file);
+      for (const { ino, error } of unreadable) found.set(ino, error);
+      return files;
+    };
+    const unheld = (await find(entries))
+      .filter((file) => this.record.owner === undefined || smallPieceOf(file) === null)
+      .map(({ info }) => info).filter(({ xattrs }) => !xattrs.has(this.#hold));
+    if (unheld.length === 0) return found;
+    const versions = new Map(part.entries.map(({ ino, version }) => [ino, version]));
+    await changeAll(
+      agent.volume,
+      unheld.map(({ ino }) => ({ ino, set: [[this.#hold, versions.get(ino)!]] })),
+    );
+    await this.#followNewNotes(part);
+    // A file that was online may have been released just before it got its hold.
+    await find(unheld.filter(({ offlineBlocks }) => offlineBlocks === 0));
+    return found;
   }
 
   /**

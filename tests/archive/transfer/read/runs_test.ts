@@ -88,6 +88,9 @@ Deno.test("a shuffled list takes one request for each of its packs", async () =>
 
 Deno.test("`stage` describes and changes each file twice, in a few calls and commits", async () => {
   const { rig, files, reads } = await released(["a"], 8 << 20, 600), archive = await rig.archive();
+  // A file that is online already must not cause a further look at the others.
+  rig.file("online", 3000);
+  rig.disk.commit();
   const inos = new Set(files.map(({ ino }) => ino)), { volume } = archive, seq = rig.disk.seq;
   const counts = { described: 0, changed: 0, calls: 0 };
   const count = (key: "described" | "changed", all: readonly number[]) => {
@@ -105,6 +108,24 @@ Deno.test("`stage` describes and changes each file twice, in a few calls and com
   // Once to see that all files fit, and once in its run. The second change takes its hold off.
   assert.deepEqual([counts.described, counts.changed], [1200, 1200]);
   assert.ok(counts.calls <= 7 && reads.length <= 3 && rig.disk.seq - seq <= 2);
+});
+
+Deno.test("`stage` fetches a file that is released just before it gets its hold", async () => {
+  const { rig, files: [file] } = await released(["a"], 8 << 20, 1);
+  await rig.stage();
+  const archive = await rig.archive(), { volume } = archive;
+  let releases = 0;
+  const change: typeof volume.change = async (all) => {
+    if (releases === 0 && all.some(({ ino }) => ino === file.ino)) {
+      await rig.release();
+      releases += Number(file.isOffline());
+    }
+    return await volume.change(all);
+  };
+  const racing = { ...archive, volume: { ...volume, change } };
+  await stageFiles(racing, [1], { wait: false, dryRun: false }, () => {});
+  assert.deepEqual([releases, file.isOffline()], [1, false]);
+  file.reads();
 });
 
 Deno.test("only five long runs of a list are in memory at once", async () => {
