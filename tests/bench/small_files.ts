@@ -1,20 +1,20 @@
 /**
- * What a small file costs in each job of the archive, beside version 0.3 and restic. The files are real ones
+ * What a small file costs in each job of the archive, beside restic. The files are real ones
  * of under 1 MiB, from /usr/share or, if that has too few, from /usr. Everything is in one tmpfs. Processor
  * time is that of command, agent and mount, with the command's start.
  *
- * `deno task bench agent small [--files N] [--rows A,B] [--older CHECKOUT] [--older-rows all|peer|none]`
+ * `deno task bench agent small [--files N] [--rows A,B] [--beside CHECKOUT]`
  *
- * `--rows` takes the keys of `ROWS`; the steps that lead to them are printed too. With `--older-rows peer`,
- * version 0.3 runs only the rows where it is the peer, and its files are counted instead of being read back.
+ * `--rows` takes the keys of `ROWS`; the steps that lead to them are printed too. With `--beside`,
+ * another version of this program runs the same rows.
  */
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
+import { resolve } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { IOC_STAT_MORE, IocStatMore } from "../../format/ioctl.ts";
-import { checkoutOf } from "../helpers/checkout.ts";
 import { OpenPath } from "../helpers/raw_ioctl.ts";
 import { ensurePackages } from "../setup.ts";
 import { ROOT, tmpfs } from "./beds.ts";
@@ -38,8 +38,7 @@ const ROWS = {
 };
 type Row = keyof typeof ROWS;
 
-const OURS = "scoutfs", OLDER = "0.3", RESTIC = "restic";
-const OLDER_IS_PEER: readonly Row[] = ["restore", "reader", "rsync"];
+const OURS = "scoutfs", BESIDE = "the other checkout", RESTIC = "restic";
 /** A row of ours, its peer's name, and the program and the rows that make up that peer. */
 const RATIOS: readonly [Row, string, string, ...Row[]][] = [
   ["copy", "restic's backup and check", RESTIC, "copy"],
@@ -47,6 +46,7 @@ const RATIOS: readonly [Row, string, string, ...Row[]][] = [
   ["released", "restic's restore", RESTIC, "export"],
   ["released", ROWS.online, OURS, "online"],
   ["export", "restic's restore", RESTIC, "export"],
+  ["restore", "restic's restore", RESTIC, "export"],
   ["tgz", ROWS.untar, OURS, "untar"],
   ["zip", ROWS.untar, OURS, "untar"],
   ["rsync", "writing, copying and releasing", OURS, "untar", "copy", "release"],
@@ -112,7 +112,6 @@ class Trial {
     private readonly host: MeteredHost,
     private readonly tree: Tree,
     private readonly rows: readonly Row[],
-    private readonly readsBack = true,
   ) {}
 
   #wants(...rows: Row[]): boolean {
@@ -141,9 +140,6 @@ class Trial {
   /** `fetch` brings the files to `dir`. */
   #check(dir: string, fetch = "true"): void {
     const { host } = this;
-    if (!this.readsBack) {
-      return assert.equal(Number(host.sh("find m/t -type f | wc -l")), this.tree.files);
-    }
     const compare = dir === "m/t"
       ? `${checksumsOf(dir)} | diff tree.md5 -`
       : `diff -rq tree ${dir}`;
@@ -160,7 +156,7 @@ class Trial {
   }
 
   runRestic(): void {
-    if (!this.#wants("copy", "export", "stage", "released")) return;
+    if (!this.#wants("copy", "export", "stage", "released", "restore")) return;
     this.host.sh("restic init");
     this.#step("copy", "restic backup tree; restic check --read-data", "backup and check");
     this.#step("export", "restic restore latest -t out", "restore");
@@ -299,9 +295,9 @@ class Trial {
 
 function printRatios(trials: ReadonlyMap<string, Trial>): void {
   const costOf = (program: string, row: Row) => trials.get(program)?.costs.get(row) ?? NaN;
-  const withOlder = (Object.keys(ROWS) as Row[]).map((row) => [row, OLDER, OLDER, row] as const);
+  const beside = (Object.keys(ROWS) as Row[]).map((row) => [row, BESIDE, BESIDE, row] as const);
   printHead("job", "peer", "the peer's cost ÷ ours");
-  for (const [row, peer, program, ...parts] of [...RATIOS, ...withOlder]) {
+  for (const [row, peer, program, ...parts] of [...RATIOS, ...beside]) {
     const ratio = parts.reduce((sum, part) => sum + costOf(program, part), 0) / costOf(OURS, row);
     if (!Number.isNaN(ratio)) printRow(ROWS[row], peer, ratio.toFixed(2));
   }
@@ -313,25 +309,19 @@ export async function benchSmallFiles(args: string[]): Promise<void> {
     options: {
       files: { type: "string", default: "10000" },
       rows: { type: "string", default: Object.keys(ROWS).join() },
-      older: { type: "string", default: "49acf4c4" },
-      "older-rows": { type: "string", default: "all" },
+      beside: { type: "string" },
     },
   });
-  const rows = values.rows.split(",") as Row[],
-    files = Number(values.files),
-    extent = values["older-rows"];
-  const olderRows =
-    { all: rows, peer: rows.filter((row) => OLDER_IS_PEER.includes(row)), none: [] }[extent];
+  const rows = values.rows.split(",") as Row[], files = Number(values.files);
   assert.ok(Number.isInteger(files) && files > 0, "--files takes a count");
   assert.ok(rows.every((row) => row in ROWS), `--rows takes ${Object.keys(ROWS)}`);
-  assert.ok(olderRows, "--older-rows takes all, peer or none");
   ensurePackages(["restic", "rsync", "time", "age", "zip"]);
 
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(tmpfs(), (t) => t.close()).path,
     host = stack.use(new MeteredHost(dir, ROOT));
-  host.sh("age-keygen -o key; mkdir older");
-  const checkout = olderRows.length > 0 ? await checkoutOf(values.older, `${dir}/older`) : null;
+  host.sh("age-keygen -o key");
+  const checkout = values.beside === undefined ? null : resolve(values.beside);
   // Or the first command would pay for compiling the source.
   for (const one of [ROOT, checkout]) {
     if (one) {
@@ -355,15 +345,9 @@ export async function benchSmallFiles(args: string[]): Promise<void> {
     await trials.get(OURS)!.run();
     await host[Symbol.asyncDispose]();
     if (checkout !== null) {
-      const older = new Trial(
-        OLDER,
-        stack.use(new MeteredHost(dir, checkout)),
-        tree,
-        olderRows,
-        extent === "all",
-      );
-      trials.set(OLDER, older);
-      await older.run();
+      const other = new Trial(BESIDE, stack.use(new MeteredHost(dir, checkout)), tree, rows);
+      trials.set(BESIDE, other);
+      await other.run();
     }
   } finally {
     printRatios(trials);
