@@ -50,6 +50,9 @@ async function readAll(
   return bytes;
 }
 
+/** How the first streams use their data. The others read it repeatedly. */
+const USES: DataUse[] = ["cachedByReader", "once"];
+
 for (const seed of [1, 2, 3, 4]) {
   Deno.test(`data cache: reads equal the device (seed ${seed})`, async () => {
     const BLOCKS = 16384;
@@ -75,7 +78,7 @@ for (const seed of [1, 2, 3, 4]) {
         const end = first + len;
         cache.begin();
         cache.readAhead(end, Math.min(512, BLOCKS - end), grant);
-        const got = await readAll(cache, first, len, grant, file === 0);
+        const got = await readAll(cache, first, len, grant, USES[file]);
         const want = new Uint8Array(len * SM_SIZE);
         dev.read(want, first * SM_SIZE);
         assert.ok(Buffer.compare(got, want) === 0, `seed ${seed} step ${step}: ${first}+${len}`);

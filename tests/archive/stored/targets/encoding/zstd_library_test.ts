@@ -6,12 +6,13 @@ import { randomBytes } from "node:crypto";
 import {
   loadHostZstd,
   runtimeZstd,
+  type ZstdLibrary,
 } from "../../../../../archive/stored/targets/encoding/zstd_library.ts";
 
 const LIBRARIES = [loadHostZstd()!, runtimeZstd];
 const text = (size: number) => Buffer.alloc(size, randomBytes(300).toString("hex"));
 
-function unpack(reader, frame, size) {
+function unpack(reader: ZstdLibrary, frame: Uint8Array, size: number) {
   const data = new Uint8Array(size);
   return reader.decompress(frame, data) ? data : null;
 }
