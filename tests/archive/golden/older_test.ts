@@ -66,13 +66,18 @@ async function withNovelties(): Promise<Yard> {
   return yard;
 }
 
-for (const commit of Deno.env.get("SCOUTFS_LONG") === "1" ? ["5cb9a8d", "49acf4c4"] : []) {
+/** Where each older version has its test yard. */
+const YARDS = {
+  "5cb9a8d": "tests/archive/reclaim/yard.ts",
+  "49acf4c4": "tests/archive/reclaim/yard.ts",
+  "810bd80c": "tests/archive/upkeep/reclaim/yard.ts",
+};
+
+for (const [commit, path] of Deno.env.get("SCOUTFS_LONG") === "1" ? Object.entries(YARDS) : []) {
   Deno.test(`${commit} runs, reclaims and restores today's archive, and today's program its`, async () => {
     await using stack = new AsyncDisposableStack();
     const dir = stack.adopt(Deno.makeTempDirSync(), (d) => Deno.remove(d, { recursive: true }));
-    const module = await import(
-      `${await checkoutOf(commit, dir)}/tests/archive/reclaim/yard.ts`
-    );
+    const module = await import(`${await checkoutOf(commit, dir)}/${path}`);
     const today = await withNovelties(), older: Yard = await module.Yard.begin(["a", "b"]);
     const texts = { grown: `${textOf("grown")}more`, "tree/f": textOf("tree/f"), saved: "anew" };
     const packs = today.keys("packs/");
