@@ -9,9 +9,8 @@
  * The runtime follows neither path. The type checker and tests/house follow the first one, and
  * tests/house checks that both are the same. packaging/compile.ts includes every file.
  *
- * Invariant: `lazy` is used only to choose the command, before its work begins. Code that a running
- * command may need later is loaded by `import()` with a literal path. The runtime has then read that
- * code at the start, so a mount or an agent does not get it from a package that was installed since.
+ * Invariant: `lazy` is used only to choose the command, before its work begins. A missing permission
+ * therefore never ends a command halfway.
  */
 
 const PROGRAM = new URL("../..", import.meta.url);

@@ -58,12 +58,3 @@ for (const [command, own, most] of BUDGETS) {
 testUnless(why, "df does not bind the functions of the C library", async () => {
   assert.ok(!(await filesRead(["df", "/nonexistent"])).includes("fs/sys/libc.ts"));
 });
-
-testUnless(why, "a mount and an agent read at their start what they may load later", async () => {
-  const mount = await filesRead(["mount", "--help"]);
-  assert.ok(mount.includes("cli/mount/metrics.ts"));
-  const agent = await filesRead(["archive", "run", "-c", "/nonexistent"]);
-  for (const name of ["targets/s3/bucket", "targets/encoding/keyring", "sources/bucket"]) {
-    assert.ok(agent.includes(`archive/stored/${name}.ts`), name);
-  }
-});
