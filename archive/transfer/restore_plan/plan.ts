@@ -35,6 +35,22 @@ function supersedes(item: Item, record: InodeRecord): boolean {
   return record.links.length > 0 && changedAt(item.wanted ?? item.record) > changedAt(record);
 }
 
+const stateOf = ({ crtime, mtime, version, size }: InodeRecord): string =>
+  `${crtime} ${mtime} ${version} ${size}`;
+
+/**
+ * Returns what to plan when `item` replaces a provisional item. A copy is never given up for an item
+ * without one. If the result is only a substitute for the latest contents, it has `wanted`, so that
+ * the restore reports them as missing.
+ */
+function replacing(provisional: Item, item: Item): Item {
+  const { record, pieces } = provisional, latest = item.wanted ?? item.record;
+  if (pieces === null) return supersedes(item, record) ? item : { ...item, wanted: record };
+  if (item.pieces !== null && item.wanted === undefined) return item;
+  if (stateOf(record) === stateOf(latest)) return { record: latest, pieces };
+  return item.pieces === null ? { record, pieces, wanted: latest } : item;
+}
+
 export interface PlannedDirectory {
   readonly id: number;
   readonly path: string;
@@ -178,12 +194,7 @@ export class RestorePlan {
     const had = this.#find(path)!;
     if (had.isDir !== +isDir) return false;
     if (!had.provisional || item === null) return true;
-    if (had.item) {
-      // If the provisional file has no copy, the new item is only a substitute for it. Set
-      // `wanted`, so that the restore reports that the latest contents are missing.
-      const { record, pieces } = decodeItem(had.item);
-      if (pieces === null && !supersedes(item, record)) item = { ...item, wanted: record };
-    }
+    if (had.item) item = replacing(decodeItem(had.item), item);
     this.tables.run("DELETE FROM plan WHERE id = ?", had.id);
     return insert(had.id, item);
   }

@@ -244,6 +244,25 @@ Deno.test("what a snapshot copies before its first point does not hide later con
   assert.deepEqual([await s.restore(), await s.texts()], [[], { file: "new" }]);
 });
 
+for (const later of ["its contents", "its contents and an earlier copy", "other contents"]) {
+  Deno.test(`a snapshot's only copy is restored if the last point has ${later}`, async () => {
+    const s = await Scene.begin(), ino = s.put("file", "1st");
+    if (later.includes("copy")) await s.run();
+    s.disk.write(ino, 0, bytesOfText("2nd"));
+    await s.point();
+    const snapshot = s.disk.snapshot();
+    if (later === "other contents") s.disk.write(ino, 0, bytesOfText("3rd"));
+    s.disk.create(s.disk.at("link"), { mode: S_IFLNK | 0o777, target: "file" });
+    await s.point();
+    s.disk = snapshot;
+    await adopt(s.env());
+    await s.copy();
+    s.lose();
+    const problems = later === "other contents" ? ["outdated file"] : [];
+    assert.deepEqual([await s.restore(), await s.texts()], [problems, { file: "2nd" }]);
+  });
+}
+
 Deno.test("a snapshot's file without a copy does not hide later contents", async () => {
   const s = await Scene.begin(), ino = s.put("file", "old");
   s.disk.commit();
