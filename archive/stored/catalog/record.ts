@@ -10,6 +10,7 @@ import * as linux from "../../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import type { InodeInfo, Time } from "../../../fs/live/volume.ts";
 import { COUNT } from "../../base/json.ts";
+import { currentStamp, trustedStamp } from "../state/stamp.ts";
 
 export type StoredTime = readonly [sec: number, nsec: number];
 
@@ -42,12 +43,23 @@ const DERIVED = /^scoutfs\.hide\.(indx\.archive\.(?!174\.)|totl\.archive\.)/;
 const { S_IFMT, S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK } = linux;
 const TYPES = [S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK];
 
+/**
+ * An attribute that exists only in records. It says that the stamp has the file's version number,
+ * but may describe other contents (see `trustedStamp`). A record has no data_seq that could show
+ * this. Every version of this program drops the archive's attributes when it restores a file.
+ */
+const UNCONFIRMED = "scoutfs.hide.archive.unconfirmed";
+
 export const ACCESS_ACL = "system.posix_acl_access", DEFAULT_ACL = "system.posix_acl_default";
 
 export const storedTime = ({ sec, nsec }: Time): StoredTime => [sec, nsec];
 export const timeOf = ([sec, nsec]: StoredTime): Time => ({ sec, nsec });
 
 export function inodeRecord(info: InodeInfo): InodeRecord {
+  const xattrs = [...info.xattrs].filter(([name]) =>
+    !DERIVED.test(name) && !name.startsWith(LOCAL_PREFIX)
+  );
+  if (trustedStamp(info) === null && currentStamp(info) !== null) xattrs.push([UNCONFIRMED, ""]);
   return {
     ino: info.ino,
     mode: info.mode,
@@ -60,15 +72,16 @@ export function inodeRecord(info: InodeInfo): InodeRecord {
     ctime: storedTime(info.ctime),
     crtime: storedTime(info.crtime),
     links: info.links.map(({ parent, name }) => [parent, name]),
-    xattrs: [...info.xattrs].filter(([name]) =>
-      !DERIVED.test(name) && !name.startsWith(LOCAL_PREFIX)
-    ),
+    xattrs,
     rdev: info.rdev || undefined,
     project: info.project === 0n ? undefined : `${info.project}`,
     retention: info.retention || undefined,
     target: info.target ?? undefined,
   };
 }
+
+export const hasUnconfirmedStamp = ({ xattrs }: InodeRecord): boolean =>
+  xattrs.some(([name]) => name === UNCONFIRMED);
 
 /**
  * Whether `name` is a safe path component: not empty, `.` or `..`, and without a slash or NUL. It

@@ -6,7 +6,12 @@
 
 import { FsError } from "../../../fs/io/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
-import { type InodeRecord, isRecord, timeOf } from "../../stored/catalog/record.ts";
+import {
+  hasUnconfirmedStamp,
+  type InodeRecord,
+  isRecord,
+  timeOf,
+} from "../../stored/catalog/record.ts";
 import type { ReadingEnv } from "../../base/env.ts";
 import { Editions } from "../../stored/copies/editions.ts";
 import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
@@ -241,8 +246,9 @@ export class Inventory implements Disposable {
       // A version from a manifest also wins if the stamp's version is higher than the record's.
       // Such a stamp is left from before the version number was rolled back.
       const stamped = best === null ? null : versionOf(best.record);
+      const confirms = best?.wanted !== undefined && versionOf(version.record) === own;
       const isBetter = stamped === null || stamped > own || versionOf(version.record) > stamped ||
-        !isSound && isCopyOf(version, best!);
+        confirms || !isSound && isCopyOf(version, best!);
       if (!isBetter) continue;
       const pieces = await this.#soundPieces(version, versions);
       if (pieces === null) continue;
@@ -256,7 +262,8 @@ export class Inventory implements Disposable {
     }
     if (best === null) return { record: wanted, pieces: null };
     const { record: { version, size }, pieces } = best;
-    if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
+    const isWanted = version === wanted.version && size === wanted.size && !best.wanted;
+    if (isWanted) return { record: wanted, pieces };
     const isAlike = (v: PackedVersion) =>
       v.record.version === version && v.record.size === size && !contradict(v.pieces, pieces!);
     const earlier = (packed.find((v) => isCopyOf(v, best)) ?? versions.find(isAlike))?.record ??
@@ -316,21 +323,23 @@ export class Inventory implements Disposable {
 
   /**
    * Finds contents through a stamp in this record or in another record of the inode. If no stamp is
-   * for the record's own contents, the result can hold another version.
+   * for the record's own contents, the result can hold another version. If the only stamp with the
+   * record's version number is unconfirmed, it counts as earlier contents, and `wanted` is set.
    */
   #stamped(era: number, record: InodeRecord): Item | null {
     if (record.size === 0) return { record, pieces: [] };
     const own = versionOf(record);
     let stamp = stampOf(record);
-    if (stamp?.dataVersion !== own || stamp.pieces.some((p) => !this.packs.wasVerified(p.pack))) {
-      stamp = lastStampFor(record, this.history.recordsOf(era, record.ino)) ?? stamp;
-    }
+    const unconfirmed = hasUnconfirmedStamp(record) ? stamp : null;
+    const suffices = stamp?.dataVersion === own && unconfirmed === null &&
+      stamp.pieces.every((p) => this.packs.wasVerified(p.pack));
+    if (!suffices) stamp = lastStampFor(record, this.history.recordsOf(era, record.ino)) ?? stamp;
     if (stamp === null) return null;
     const mode = record.mode & ~0o6000;
     const stamped = { ...record, mode, version: `${stamp.dataVersion}`, size: stamp.size };
-    return isRecord(stamped)
-      ? { record: stamped, pieces: stamp.size === 0 ? [] : stamp.pieces }
-      : null;
+    if (!isRecord(stamped)) return null;
+    const item = { record: stamped, pieces: stamp.size === 0 ? [] : stamp.pieces };
+    return stamp.dataSeq === unconfirmed?.dataSeq ? { ...item, wanted: record } : item;
   }
 
   /**

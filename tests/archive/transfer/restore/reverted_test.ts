@@ -53,3 +53,28 @@ Deno.test("contents from before fsck do not get the mtime of a later version wit
   }
   await assertRestored(s, "b", mtime);
 });
+
+/** `f` is at version 2 again, with "c", and a point has recorded it with the stamp of "b". */
+async function withStaleStamp(): Promise<[Scene, mtimeOfB: number, mtimeOfC: number]> {
+  const [s, earlier] = await remade(), later = write(s, "c");
+  await s.point();
+  return [s, earlier, later];
+}
+
+Deno.test("a stamp whose version number has come twice is not taken for the last contents", async () => {
+  const [s, mtime] = await withStaleStamp();
+  await assertRestored(s, "b", mtime);
+  assert.deepEqual([...s.edit("f").xattrs.keys()].filter((name) => /unconfirmed/.test(name)), []);
+});
+
+for (const source of ["point", "manifest"]) {
+  Deno.test(`a copy that only a later ${source} shows replaces such a stamp`, async () => {
+    const [s, , mtime] = await withStaleStamp(), at = s.now;
+    await s.copy();
+    if (source === "point") await s.point();
+    s.lose();
+    assert.deepEqual(await s.restore(source === "point" ? { all: true, at } : { all: true }), []);
+    assert.deepEqual(await s.texts(), { f: textOf("c") });
+    assert.equal(millisecondsOf(s.edit("f").mtime), mtime);
+  });
+}
