@@ -4,8 +4,9 @@
  * cartridge (recalls.ts).
  */
 
-import { ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
-import type { FsError } from "../../../fs/io/errors.ts";
+import { EINVAL, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
 import {
   DamageError,
   isTargetFailure,
@@ -105,9 +106,15 @@ export async function outcomeOfStaging(
   isPatient: boolean,
 ): Promise<Outcome> {
   if (failure === null) return outcome(file, "done");
-  // A file that was changed or deleted needs no staging any more. A change is possible because a
-  // writer continues as soon as it has the blocks that it needs.
-  if (failure.errno === ESTALE || failure.errno === ENOENT) return outcome(file, "already");
+  // The mount answers EINVAL, not ESTALE, if a change has made the file shorter.
+  const isStale = failure.errno === ESTALE || failure.errno === EINVAL;
+  const changed = isStale ? await changedInode(agent, file) : null;
+  // A patient caller looks at the file again by itself.
+  if (changed !== null && changed.offlineBlocks > 0 && !isPatient) {
+    return outcome(file, "later", "it was changed meanwhile, and its new contents are offline");
+  }
+  const isNeedless = changed !== null || failure.errno === ESTALE || failure.errno === ENOENT;
+  if (isNeedless) return outcome(file, "already");
   if (failure instanceof DamageError) await queueIfUnstamped(agent, file);
   const isRefused = failure instanceof RefusedObjectError;
   const passes = isRefused || failure instanceof TargetError ||
@@ -118,6 +125,12 @@ export async function outcomeOfStaging(
   if (isTargetFailure(failure, "thawing")) return { ...result, isThawing: true };
   if (isFinal) agent.monitor.failures.stage++;
   return result;
+}
+
+/** Returns the file's inode if its contents have changed since the survey, and otherwise null. */
+async function changedInode(agent: Agent, { info }: SurveyedFile): Promise<InodeInfo | null> {
+  const [now] = await agent.volume.describe([info.ino]);
+  return now instanceof FsError || now.dataVersion === info.dataVersion ? null : now;
 }
 
 /**

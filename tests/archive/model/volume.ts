@@ -98,10 +98,11 @@ function fileOf(disk: ModelDisk, call: Call, ino: number): VolumeFile {
       block === OFFLINE && nr * BLOCK >= offset && nr * BLOCK < offset + length ? [nr] : []
     );
   const toStage = (version: bigint, { offset, length }: Range) => {
-    const { size } = ofVersion(disk, ino, version), end = offset + length;
+    const { size } = disk.get(ino), end = offset + length;
     if (offset % BLOCK !== 0 || end > size || (end % BLOCK !== 0 && end !== size)) {
       throw errnoError(EINVAL);
     }
+    ofVersion(disk, ino, version);
     disk.requireRoom(length);
     return disk.edit(ino).blocks;
   };
