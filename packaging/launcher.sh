@@ -14,7 +14,13 @@ fi
 if [ -z "$DENO_DIR" ] && [ -w /var/cache ]; then
   export DENO_DIR=/var/cache/scoutfs
 fi
-# The runtime fails on a home such as /dev/null.
+# The runtime fails in a working directory that is gone, or that this user may not search. Leave it
+# for one where no file can be created, so that a relative path fails and does not name another file.
+if [ -z "$PWD" ] || ! [ -d "$PWD/." ]; then
+  echo "warning: the current directory cannot be reached, so only absolute paths work" >&2
+  cd /proc/sys/kernel/random || exit 1
+fi
+# It also fails on a home such as /dev/null.
 [ -d "${HOME:-/}" ] || HOME=/nonexistent
 export DENO_NO_UPDATE_CHECK=1 SCOUTFS_COMMAND="$self"
 program=$here/dist/scoutfs.js
