@@ -10,6 +10,14 @@ export const SCRATCH_PREFIX = ".scratch-";
 /** The prefix of attributes that have no meaning in another volume. Restore points omit them. */
 export const LOCAL_PREFIX = "scoutfs.hide.archive.local.";
 
+/** The name of the attribute that a file has once this version of its contents is copied. */
+export const stampXattr = (dataVersion: bigint): string => `scoutfs.hide.archive.${dataVersion}`;
+
+/** The attribute that says where the contents of an imported file are in the import's source. */
+export const ORIGIN_XATTR = "scoutfs.hide.archive.origin";
+/** The data_version with which an import creates files. */
+export const IMPORTED_VERSION = 1n;
+
 /** An attribute of the volume's root, with the effect of the mount option `archive_root_only`. */
 export const ROOT_ONLY_XATTR = "scoutfs.hide.archive.root_only";
 

@@ -34,6 +34,7 @@ import { News } from "./news.ts";
 import { type Op, OpRunner, type ParanoidOptions } from "./op.ts";
 import { OpenWriters } from "./open_writers.ts";
 import { Quota } from "./quota.ts";
+import { CommittedVersions } from "./committed_versions.ts";
 import { DataWaiters } from "./data_waiters.ts";
 import { DEFAULT_ENGINE_LIMITS, type EngineLimits, type MountOptions } from "./options.ts";
 import { ReadMemos } from "./read_memos.ts";
@@ -135,6 +136,7 @@ export abstract class Fs {
   readonly damage: DamageLog;
   readonly readStreams: ReadStreams;
   readonly readMemos = new ReadMemos();
+  readonly committedVersions = new CommittedVersions();
   readonly refs = new InodeRefs();
   /**
    * The blocks that programs have reserved with fallocate(2), keyed by inode number. The FUSE layer

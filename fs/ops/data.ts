@@ -34,6 +34,7 @@ import {
   touch,
   zeroBeyond,
 } from "./file.ts";
+import { prepareOverwrite } from "./overwrite.ts";
 import { awaitRoom, Placement } from "./payload.ts";
 import { finishTruncate, hasLeftovers } from "./truncate.ts";
 import { type RequestId, WAIT_READ, WAIT_WRITE } from "../engine/data_waiters.ts";
@@ -371,8 +372,8 @@ async function writeRest(
 }
 
 /**
- * Runs one operation of a write. Returns the bytes written, or what has to happen before it can
- * write.
+ * Runs one operation of a write. Returns the bytes written, which can be none, or what has to happen
+ * before it can write.
  */
 function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): PieceResult {
   const isAnswered = rq.pageWrite || rq.deferred !== undefined;
@@ -415,6 +416,9 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
     return new SpaceWait(needed);
   }
   const oldSize = inode.size;
+  // A deferred write was prepared when it was answered.
+  const overwrites = pos < oldSize && rq.deferred === undefined;
+  if (overwrites && prepareOverwrite(op, fs, h) === "version raised") return 0;
   // If the write begins after the file's last block, the rest of that block becomes visible and
   // must be zeroed.
   const endBlkno = pos - pos % SM_SIZE > oldSize ? readEnd(op, fs, h, oldSize) : 0;
@@ -425,6 +429,7 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], hold);
 
   op.apply();
+  if (overwrites) fs.committedVersions.forget(rq.ino);
   zeroBeyond(fs, h, endBlkno, oldSize);
   const bytes = placement.store(rq, progress.done, false);
   const changed = h.edit();

@@ -11,11 +11,10 @@
  */
 
 import * as v from "valibot";
-import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
+import { IMPORTED_VERSION, LOCAL_PREFIX, ORIGIN_XATTR } from "../../../format/archive_names.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import type { SourceLocation } from "../../base/import_source.ts";
 import { ANY_OBJECT, COUNT, parseJson } from "../../base/json.ts";
-import { PREFIX } from "./home.ts";
 import { IMPORTED } from "./queues.ts";
 import { stampForStaging } from "./stamp.ts";
 
@@ -29,13 +28,11 @@ export interface Origin extends SourceLocation {
   readonly checksums?: OriginChecksums | undefined;
 }
 
-export const IMPORTED_VERSION = 1n;
 /**
  * Identifies the volume's totals that count each import's uncopied files. A total's name consists
  * of three numbers, and this is the first.
  */
 export const IMPORT_TOTALS = 1095910218n;
-const ORIGIN = `${PREFIX}origin`;
 const TAG = `scoutfs.hide.srch.totl.archive.${IMPORT_TOTALS}.`;
 
 /**
@@ -100,7 +97,7 @@ export function overwrittenAttributes(info: InodeInfo): (readonly [string, strin
 }
 
 export const originAttributes = (origin: Origin): (readonly [string, string])[] => [
-  [ORIGIN, JSON.stringify(origin)],
+  [ORIGIN_XATTR, JSON.stringify(origin)],
   [importTag(origin.import), `${origin.size}`],
   [madeTag(origin.import), `${origin.size}`],
   IMPORTED.entry(origin.import),
@@ -108,7 +105,9 @@ export const originAttributes = (origin: Origin): (readonly [string, string])[] 
 
 /** Selects the attributes that are removed when a file stops needing its source. */
 export const originNames = (names: readonly string[]): string[] =>
-  names.filter((name) => name === ORIGIN || name.startsWith(TAG) || name.startsWith(NO_RULE_TAG));
+  names.filter((name) =>
+    name === ORIGIN_XATTR || name.startsWith(TAG) || name.startsWith(NO_RULE_TAG)
+  );
 
 const ORIGIN_RECORD = v.object({
   import: COUNT,
@@ -124,7 +123,7 @@ const ORIGIN_RECORD = v.object({
  * Returns the file's origin, or null unless the file has offline data that only its source holds.
  */
 export function originOf(info: InodeInfo): Origin | null {
-  const text = info.xattrs.get(ORIGIN);
+  const text = info.xattrs.get(ORIGIN_XATTR);
   if (text === undefined || info.offlineBlocks === 0) return null;
   if (info.dataVersion !== IMPORTED_VERSION || stampForStaging(info) !== null) return null;
   const origin = parseJson<Origin>(text, ORIGIN_RECORD);

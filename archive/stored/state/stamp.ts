@@ -15,6 +15,7 @@
  *   versions from 1 again.
  */
 
+import { stampXattr } from "../../../format/archive_names.ts";
 import {
   type InodeChange,
   type InodeInfo,
@@ -102,7 +103,7 @@ export async function* packsInUse(
 }
 
 const pieceName = (version: bigint, offset: number, suffix: Suffix): string =>
-  offset === 0 && suffix === "" ? `${PREFIX}${version}` : `${PREFIX}${version}.${offset}${suffix}`;
+  offset === 0 && suffix === "" ? stampXattr(version) : `${PREFIX}${version}.${offset}${suffix}`;
 
 const dataText = ({ at, length, sha256, map }: Extent): string =>
   `${at} ${length} ${sha256}${map === undefined ? "" : ` ${map.length} ${map.sha256}`}`;

@@ -3,6 +3,7 @@
  * and remove inodes.
  */
 
+import { IMPORTED_VERSION } from "../../../format/archive_names.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
 import { EDQUOT, ENOSPC, ENOTDIR, EROFS, errnoText } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -21,7 +22,7 @@ import {
 } from "../inode_builder/staging_directory.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeOne, describeOne } from "../../stored/state/inodes.ts";
-import { IMPORTED_VERSION, madeTag, type Origin } from "../../stored/state/origin.ts";
+import { madeTag, type Origin } from "../../stored/state/origin.ts";
 import {
   baselineAttribute,
   type ImportBaseline,

@@ -9,6 +9,7 @@
  * - The file counts as needing its source until it has a stamp.
  */
 
+import { IMPORTED_VERSION } from "../../../format/archive_names.ts";
 import { EEXIST, EFBIG, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Link, NewXattr, WholeInode } from "../../../fs/live/volume.ts";
@@ -19,13 +20,7 @@ import { needsSteps } from "../inode_builder/staging_directory.ts";
 import { chunked, ListedChecksums } from "../read/origins.ts";
 import { lengthOf } from "../../stored/pack/sparse_map.ts";
 import { describeOne } from "../../stored/state/inodes.ts";
-import {
-  IMPORTED_VERSION,
-  importTag,
-  madeTag,
-  type Origin,
-  originAttributes,
-} from "../../stored/state/origin.ts";
+import { importTag, madeTag, type Origin, originAttributes } from "../../stored/state/origin.ts";
 import { withPinOf } from "../../stored/state/pins.ts";
 import { TO_COPY } from "../../stored/state/queues.ts";
 import { baselineAttribute, listedHashOf } from "./baseline.ts";

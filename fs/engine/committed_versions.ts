@@ -1,0 +1,26 @@
+/**
+ * Remembers the last committed data_version of the files whose contents the open transaction has
+ * changed. A crash would bring these versions back (fs/ops/overwrite.ts).
+ *
+ * Invariant: all entries belong to one transaction, so their number is bounded by its size.
+ */
+
+export class CommittedVersions {
+  #seq = 0;
+  readonly #byIno = new Map<number, bigint>();
+
+  /** `seq` is the number of the open transaction. */
+  note(seq: number, ino: number, version: bigint): void {
+    if (seq !== this.#seq) this.#byIno.clear();
+    this.#seq = seq;
+    this.#byIno.set(ino, version);
+  }
+
+  of(seq: number, ino: number): bigint | undefined {
+    return seq === this.#seq ? this.#byIno.get(ino) : undefined;
+  }
+
+  forget(ino: number): void {
+    this.#byIno.delete(ino);
+  }
+}

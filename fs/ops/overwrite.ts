@@ -1,0 +1,65 @@
+/**
+ * Prepares a change that overwrites a file's stored bytes. Data is written in place, and can reach
+ * the device before the transaction that raises the file's data_version. After a crash, the file
+ * would then have new bytes under its old version. If the archive has a copy of that version, it
+ * would not copy the new bytes, and a later release would put the old ones back.
+ *
+ * Invariant: no byte is overwritten while the file's last committed version has a copy. The cost is
+ * one commit for the first overwrite after each copy. Appending needs none, and neither does
+ * truncating to a block boundary, since freed blocks are not reused before the commit.
+ */
+
+import { IMPORTED_VERSION, ORIGIN_XATTR, stampXattr } from "../../format/archive_names.ts";
+import { xattrNameHash } from "../../format/hash.ts";
+import { bytesOfText } from "../../format/text.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import { touch } from "./file.ts";
+import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
+import { findXattr } from "./xattr_items.ts";
+
+/**
+ * Call this while gathering. It suspends if a commit has to come first. "version raised" means that
+ * it has used up the operation, which the caller must end and then run again.
+ *
+ * After "ready", the apply phase may call `fs.committedVersions.forget`. That spares the file's
+ * later overwrites in this transaction the search for attributes.
+ */
+export function prepareOverwrite(op: Op, fs: Fs, h: InodeHandle): "ready" | "version raised" {
+  const { trans } = fs, committed = fs.committedVersions.of(trans.seq, h.ino);
+  // A write during a commit may be deferred to the next transaction, so it is always checked.
+  if (h.dataSeq === trans.seq && committed === undefined && !trans.isFrozen) return "ready";
+  const current = h.inode.dataVersionBig;
+  if (hasCopy(op, fs, h, current)) {
+    raiseVersion(op, fs, h);
+    return "version raised";
+  }
+  if (committed !== undefined && committed !== current && hasCopy(op, fs, h, committed)) {
+    // If the commit is already under way, this waits until the next transaction is open.
+    op.transSeq();
+    op.wait(trans.sync());
+  }
+  return "ready";
+}
+
+/** Whether the archive would take this version's contents from a pack or from an import's source. */
+function hasCopy(op: Op, fs: Fs, { ino, lock }: InodeHandle, version: bigint): boolean {
+  const has = (text: string) => {
+    const name = bytesOfText(text);
+    return findXattr(op, fs, lock, ino, name, xattrNameHash(name)) !== null;
+  };
+  return has(stampXattr(version)) || (version === IMPORTED_VERSION && has(ORIGIN_XATTR));
+}
+
+function raiseVersion(op: Op, fs: Fs, h: InodeHandle): void {
+  const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], { allocating: false, items: 5 });
+
+  op.apply();
+  fs.committedVersions.note(seq, h.ino, h.inode.dataVersionBig);
+  const changed = h.edit();
+  touch(fs, changed);
+  changed.dataSeq = seq;
+  changed.bumpDataVersion();
+  changed.bumpVersion();
+  writeInode(op, fs, h, seq);
+}
