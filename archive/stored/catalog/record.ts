@@ -10,7 +10,6 @@ import * as linux from "../../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import type { InodeInfo, Time } from "../../../fs/live/volume.ts";
 import { COUNT } from "../../base/json.ts";
-import { currentStamp, trustedStamp } from "../state/stamp.ts";
 
 export type StoredTime = readonly [sec: number, nsec: number];
 
@@ -56,10 +55,6 @@ export const storedTime = ({ sec, nsec }: Time): StoredTime => [sec, nsec];
 export const timeOf = ([sec, nsec]: StoredTime): Time => ({ sec, nsec });
 
 export function inodeRecord(info: InodeInfo): InodeRecord {
-  const xattrs = [...info.xattrs].filter(([name]) =>
-    !DERIVED.test(name) && !name.startsWith(LOCAL_PREFIX)
-  );
-  if (trustedStamp(info) === null && currentStamp(info) !== null) xattrs.push([UNCONFIRMED, ""]);
   return {
     ino: info.ino,
     mode: info.mode,
@@ -72,13 +67,19 @@ export function inodeRecord(info: InodeInfo): InodeRecord {
     ctime: storedTime(info.ctime),
     crtime: storedTime(info.crtime),
     links: info.links.map(({ parent, name }) => [parent, name]),
-    xattrs,
+    xattrs: [...info.xattrs].filter(([name]) =>
+      !DERIVED.test(name) && !name.startsWith(LOCAL_PREFIX)
+    ),
     rdev: info.rdev || undefined,
     project: info.project === 0n ? undefined : `${info.project}`,
     retention: info.retention || undefined,
     target: info.target ?? undefined,
   };
 }
+
+export const withUnconfirmedStamp = (record: InodeRecord): InodeRecord => (
+  { ...record, xattrs: [...record.xattrs, [UNCONFIRMED, ""]] }
+);
 
 export const hasUnconfirmedStamp = ({ xattrs }: InodeRecord): boolean =>
   xattrs.some(([name]) => name === UNCONFIRMED);

@@ -12,9 +12,10 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import type { Archive } from "../state/home.ts";
 import { isDirectory } from "../state/inodes.ts";
+import { mustConfirmStamp } from "../state/stamp.ts";
 import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
 import { MAX_OBJECT_BYTES, type Segment } from "../catalog/objects.ts";
-import { type InodeRecord, inodeRecord } from "../catalog/record.ts";
+import { type InodeRecord, inodeRecord, withUnconfirmedStamp } from "../catalog/record.ts";
 
 /** The most unreadable inodes that a point tolerates. Their numbers must fit into one attribute. */
 const MAX_FAILURES = 1000;
@@ -135,7 +136,9 @@ export class Recorder {
 
   #keep(info: InodeInfo): void {
     if (info.isAbridged) return this.#fail(info.ino, "its attributes are too large");
-    const record = inodeRecord(info);
+    const record = mustConfirmStamp(info)
+      ? withUnconfirmedStamp(inodeRecord(info))
+      : inodeRecord(info);
     if (this.isStored(record, { isRepeated: this.recorded.has(info.ino) })) {
       return this.present.add(info.ino);
     }

@@ -257,6 +257,10 @@ export function trustedStamp(file: InodeInfo): Stamp | null {
   return isTrusted ? stamp : null;
 }
 
+/** Whether the file has a stamp of its version that `trustedStamp` rejects. */
+export const mustConfirmStamp = (file: InodeInfo): boolean =>
+  trustedStamp(file) === null && currentStamp(file) !== null;
+
 /**
  * Returns the stamp from which the file's offline blocks are staged. That can be the stamp of an
  * earlier version: on the kernel module, `fallocate` can grow an offline file, which changes the
