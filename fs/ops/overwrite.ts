@@ -4,9 +4,11 @@
  * would then have new bytes under its old version. If the archive has a copy of that version, it
  * would not copy the new bytes, and a later release would put the old ones back.
  *
- * Invariant: no byte is overwritten while the file's last committed version has a copy. The cost is
- * one commit for the first overwrite after each copy. Appending needs none, and neither does
- * truncating to a block boundary, since freed blocks are not reused before the commit.
+ * Invariant: writing and punching overwrite no byte while the file's last committed version has a
+ * copy. The cost is one commit for the first overwrite after each copy.
+ *
+ * Truncating zeroes the rest of the new last block without this step. If a crash undoes the
+ * truncate, those zeros are damage, and the copy has the file's true contents.
  */
 
 import { IMPORTED_VERSION, ORIGIN_XATTR, stampXattr } from "../../format/archive_names.ts";
@@ -19,8 +21,9 @@ import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
 import { findXattr } from "./xattr_items.ts";
 
 /**
- * Call this while gathering. It suspends if a commit has to come first. "version raised" means that
- * it has used up the operation, which the caller must end and then run again.
+ * Call this while gathering, and only if the whole file is online: offline blocks cannot be staged
+ * for a version without a copy. It suspends if a commit has to come first. "version raised" means
+ * that it has used up the operation, which the caller must end and then run again.
  *
  * After "ready", the apply phase may call `fs.committedVersions.forget`. That spares the file's
  * later overwrites in this transaction the search for attributes.

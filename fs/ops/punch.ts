@@ -30,6 +30,7 @@ import {
   touch,
 } from "./file.ts";
 import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
+import { prepareOverwrite } from "./overwrite.ts";
 import { awaitRoom } from "./payload.ts";
 import { lossByChange } from "./privileges.ts";
 import { finishTruncate, freeBlocks, hasLeftovers } from "./truncate.ts";
@@ -97,6 +98,8 @@ function punchStep(op: Op, fs: Fs, rq: PunchRequest, from: number): Step {
   const head = gatherZeroing(op, fs, h, from, headEnd, fs.scratch.headPage);
   const tailStart = Math.max(first, end) * SM_SIZE;
   const tail = gatherZeroing(op, fs, h, tailStart, Math.min(stop, size), fs.scratch.tailPage);
+  const overwrites = head !== null || tail !== null;
+  if (overwrites && prepareOverwrite(op, fs, h) === "version raised") return from;
   const extents = new FileExtents(op, fs, h, first, end, STEP_EXTENTS + 3);
   const reachable = Math.min(end, extents.horizon);
   const met = first < end ? extents.next(first) : null;

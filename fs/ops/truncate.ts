@@ -32,7 +32,6 @@ import {
   zeroBeyond,
 } from "./file.ts";
 import { type RequestId, WAIT_CHANGE_SIZE } from "../engine/data_waiters.ts";
-import { prepareOverwrite } from "./overwrite.ts";
 import { lossByChange } from "./privileges.ts";
 
 /** The most extents that are changed in one hold (transactions-and-logs §11.4). */
@@ -41,7 +40,7 @@ const STEP_EXTENTS = 8;
 const STEP_ITEMS = STEP_EXTENTS * 3 + 4;
 
 /** What one operation of a truncate left to do. */
-type Step = "done" | "more" | "finish first" | "again";
+type Step = "done" | "more" | "finish first";
 
 /**
  * Sets the size of a regular file. Unless the file grows, it also frees the blocks beyond the new
@@ -86,8 +85,8 @@ async function finishSize(
   first: Step | OfflineWait | Promise<Step | OfflineWait>,
 ): Promise<OfflineWait | void> {
   let step = await first;
-  while (step === "finish first" || step === "again") {
-    if (step === "finish first") await finishTruncate(fs, ino);
+  while (step === "finish first") {
+    await finishTruncate(fs, ino);
     step = await resize();
   }
   if (step instanceof OfflineWait) return step;
@@ -143,8 +142,6 @@ function setSize(op: Op, fs: Fs, ino: number, size: number): Step | OfflineWait 
   const extents = new FileExtents(op, fs, h, end, MAX_BLOCK, STEP_EXTENTS + 3);
   const ending = Math.min(size, oldSize);
   const endBlkno = size === oldSize ? 0 : readEnd(op, fs, h, ending);
-  const overwrites = size < oldSize && endBlkno !== 0;
-  if (overwrites && prepareOverwrite(op, fs, h) === "version raised") return "again";
   const loss = lossByChange(op, fs, h);
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], {
     allocating: false,

@@ -10,6 +10,8 @@ import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { getattr } from "../../../fs/ops/attr.ts";
 import { write } from "../../../fs/ops/data.ts";
 import { create } from "../../../fs/ops/names.ts";
+import { punchHole } from "../../../fs/ops/punch.ts";
+import { release } from "../../../fs/ops/release.ts";
 import { truncate } from "../../../fs/ops/truncate.ts";
 import { setXattr } from "../../../fs/ops/xattr.ts";
 import { LocalCluster } from "../../helpers/local_cluster.ts";
@@ -57,6 +59,10 @@ class File {
     await truncate(this.m.fs, this.ino, size, caller, 1);
   }
 
+  punch(offset: number, length: number): Promise<void> {
+    return punchHole(this.m.fs, { ino: this.ino, offset, length, caller });
+  }
+
   /** Runs `work` while a commit is stopped at the server. */
   async duringCommit(work: () => Promise<void>): Promise<void> {
     const { fs: { trans, deferred }, cluster } = this.m, resume = cluster.serverQueue!.stall();
@@ -70,13 +76,18 @@ class File {
     await deferred.applied;
   }
 
-  /** Returns the version and whether the bytes are the old ones. */
-  async afterCrash(): Promise<[bigint, boolean]> {
-    const { m: { fs, cluster }, ino } = this;
+  /** Mounts what a crash leaves once the data has been written. */
+  async crashed(): Promise<LocalFs> {
+    const { fs, cluster } = this.m;
     await fs.dirtyData.write(() => Promise.resolve());
     const [meta, data] = [cluster.meta, cluster.data]
       .map((device) => device.replayKeeping(device.log.length, () => true));
-    const m = await LocalFs.mount(await LocalCluster.open(meta, data));
+    return await LocalFs.mount(await LocalCluster.open(meta, data));
+  }
+
+  /** Returns the version and whether the bytes are the old ones. */
+  async afterCrash(): Promise<[bigint, boolean]> {
+    const m = await this.crashed(), { ino } = this;
     const bytes = await readBytes(m.fs, { ino, offset: 0, length: SIZE, caller, id: 2 });
     return [await versionOf(m, ino), bytes.every((byte) => byte === 1)];
   }
@@ -86,7 +97,8 @@ const OVERWRITES: Record<string, (file: File) => Promise<unknown>> = {
   "a write": (file) => file.put(5),
   "a write after an append": (file) => file.put(SIZE).then(() => file.put(5)),
   "a write after the file has grown": (file) => file.cut(2 * SIZE).then(() => file.put(5)),
-  "a truncate within a block": (file) => file.cut(5000),
+  "a hole that begins within a block": (file) => file.punch(5000, 3192),
+  "a hole that ends within a block": (file) => file.punch(0, 5000),
   "two write-outs of mapped pages at once": (file) =>
     Promise.all([0, 4096].map((at) => file.put(at, new Uint8Array(4096), true))),
   "a write during a commit": (file) => file.duringCommit(() => file.put(5)),
@@ -112,6 +124,14 @@ Deno.test("so is a version that is stamped in the commit under way", async () =>
   await file.set(stampXattr(2n));
   await file.duringCommit(() => file.put(5));
   assert.deepEqual(await file.afterCrash(), [3n, false]);
+});
+
+Deno.test("a truncate that a crash undoes leaves an offline tail its copied version", async () => {
+  const file = await File.make(stampXattr(1n)), { m, ino } = file;
+  await release(m.fs, { ino, first: 2, last: 2, dataVersion: 1n, caller });
+  await m.fs.trans.commit();
+  await file.cut(5000);
+  assert.equal(await versionOf(await file.crashed(), ino), 1n);
 });
 
 Deno.test("only the first overwrite of a copied file costs a commit", async () => {
