@@ -30,7 +30,8 @@ import type { Room } from "../space/room.ts";
 
 export const RUN_FILES = 512;
 const RUN_BYTES = 2 << 20;
-const buffers = new SpareBuffers(4);
+/** One for each run that a user can have in progress (scheduler.ts). */
+const buffers = new SpareBuffers(16);
 /**
  * The largest gap between two files of a run. It is large enough for a file's tar headers, but not
  * much larger, because unwanted bytes are billed too.

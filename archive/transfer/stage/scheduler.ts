@@ -32,18 +32,12 @@ import { type Outcome, outcome, type SurveyedFile } from "../../stored/copies/su
 const SMALL_AT_ONCE = 17;
 /** The most tasks that run at once and fetch more than `IN_MEMORY_BYTES` each. */
 const LARGE_AT_ONCE = 4;
-/**
- * At most `atOnce` tasks run at once that read several files with `leastBytes` or more in all. The
- * data of each is in memory several times while it is decoded and passed to the mount.
- */
-const LONG_RUNS = { leastBytes: 1 << 20, atOnce: 6 };
 
 type Stage = (scheduleRead: ScheduleRead) => Promise<void>;
 
 export class StageScheduler {
   readonly #small = new FairSlots(SMALL_AT_ONCE);
   readonly #large = new FairSlots(LARGE_AT_ONCE);
-  readonly #longRuns = new FairSlots(LONG_RUNS.atOnce);
   readonly #recalls: Recalls;
 
   constructor(private readonly agent: Agent) {
@@ -52,8 +46,7 @@ export class StageScheduler {
 
   /** Runs `stage`, which fetches about `bytes`. Returns its failure, or null on success. */
   run(claimant: Claimant, bytes: number, stage: Stage): Promise<FsError | null> {
-    const slots = bytes > IN_MEMORY_BYTES ? this.#large : this.#small;
-    return this.#recalls.run((...how) => this.#attempt(claimant, slots, stage, ...how), claimant);
+    return this.#recalls.run((...how) => this.#attempt(claimant, bytes, stage, ...how), claimant);
   }
 
   /**
@@ -68,11 +61,10 @@ export class StageScheduler {
     stage: Stage,
     startRest: (failure: FsError | null) => Promise<unknown>,
   ): Promise<void> {
-    const slots = bytes >= LONG_RUNS.leastBytes ? this.#longRuns : this.#small;
     return this.#recalls.run(async (scheduleRead, turn) => {
       const failure = turn?.isOverlapped
         ? null
-        : await this.#attempt(claimant, slots, stage, scheduleRead, turn);
+        : await this.#attempt(claimant, bytes, stage, scheduleRead, turn);
       const started = startRest(failure);
       if (turn !== null) await started;
     }, claimant);
@@ -80,11 +72,12 @@ export class StageScheduler {
 
   #attempt(
     { user, isWaiter, signal }: Claimant,
-    slots: FairSlots,
+    bytes: number,
     stage: Stage,
     scheduleRead: ScheduleRead,
     turn: Turn | null,
   ): Promise<FsError | null> {
+    const slots = bytes > IN_MEMORY_BYTES ? this.#large : this.#small;
     const attempt = () => {
       this.agent.signal.throwIfAborted();
       signal?.throwIfAborted();

@@ -128,9 +128,9 @@ Deno.test("`stage` fetches a file that is released just before it gets its hold"
   file.reads();
 });
 
-Deno.test("only five long runs of a list are in memory at once", async () => {
+Deno.test("sixteen long runs of a list wait for a slow target at once", async () => {
   const rig = await Rig.make(["a"], { packBytes: 16 << 20 });
-  const files = Array.from({ length: 24 }, (_, i) => rig.file(`f${i}`, 512 << 10));
+  const files = Array.from({ length: 60 }, (_, i) => rig.file(`f${i}`, 512 << 10));
   await rig.release({ wait: true });
   let reading = 0, most = 0;
   rig.step = async (what) => {
@@ -141,7 +141,7 @@ Deno.test("only five long runs of a list are in memory at once", async () => {
   };
   await rig.stage();
   for (const file of files) file.reads();
-  assert.equal(most, 5);
+  assert.equal(most, 16);
 });
 
 Deno.test("the files of a run are held until `stage` has ended", async () => {
