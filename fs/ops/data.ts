@@ -34,7 +34,7 @@ import {
   touch,
   zeroBeyond,
 } from "./file.ts";
-import { prepareOverwrite } from "./overwrite.ts";
+import { isOverwrite, prepareOverwrite } from "./overwrite.ts";
 import { awaitRoom, Placement } from "./payload.ts";
 import { finishTruncate, hasLeftovers } from "./truncate.ts";
 import { type RequestId, WAIT_READ, WAIT_WRITE } from "../engine/data_waiters.ts";
@@ -417,7 +417,7 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   }
   const oldSize = inode.size;
   // A deferred write was prepared when it was answered.
-  const overwrites = pos < oldSize && rq.deferred === undefined;
+  const overwrites = rq.deferred === undefined && isOverwrite(fs, h, pos);
   if (overwrites && prepareOverwrite(op, fs, h) === "version raised") return 0;
   // If the write begins after the file's last block, the rest of that block becomes visible and
   // must be zeroed.

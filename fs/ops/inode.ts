@@ -200,7 +200,7 @@ export function gatherUpdate(
   for (const { h, dataSeq } of updates) {
     // This is true whether or not the operation applies, so it may be noted while gathering.
     const isFirstChange = dataSeq && !h.isNew && h.dataSeq !== t;
-    if (isFirstChange) fs.committedVersions.note(t, h.ino, h.inode.dataVersionBig);
+    if (isFirstChange) fs.committedVersions.note(t, h.ino, h.inode);
   }
   return t;
 }

@@ -12,6 +12,7 @@
  */
 
 import { IMPORTED_VERSION, ORIGIN_XATTR, stampXattr } from "../../format/archive_names.ts";
+import { SM_SIZE } from "../../format/constants.ts";
 import { xattrNameHash } from "../../format/hash.ts";
 import { bytesOfText } from "../../format/text.ts";
 import type { Fs } from "../engine/fs.ts";
@@ -19,6 +20,15 @@ import type { Op } from "../engine/op.ts";
 import { touch } from "./file.ts";
 import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
 import { findXattr } from "./xattr_items.ts";
+
+/**
+ * Whether a write at `pos` can change stored bytes. A write at the file's end can, if an uncommitted
+ * truncate has cut the last block short: the bytes behind the cut still belong to the committed file.
+ */
+export function isOverwrite(fs: Fs, { ino, inode: { size } }: InodeHandle, pos: number): boolean {
+  if (pos < size) return true;
+  return size % SM_SIZE !== 0 && size < (fs.committedVersions.of(fs.trans.seq, ino)?.size ?? 0);
+}
 
 /**
  * Call this while gathering, and only if the whole file is online: offline blocks cannot be staged
@@ -29,7 +39,7 @@ import { findXattr } from "./xattr_items.ts";
  * later overwrites in this transaction the search for attributes.
  */
 export function prepareOverwrite(op: Op, fs: Fs, h: InodeHandle): "ready" | "version raised" {
-  const { trans } = fs, committed = fs.committedVersions.of(trans.seq, h.ino);
+  const { trans } = fs, committed = fs.committedVersions.of(trans.seq, h.ino)?.version;
   // A write during a commit may be deferred to the next transaction, so it is always checked.
   if (h.dataSeq === trans.seq && committed === undefined && !trans.isFrozen) return "ready";
   const current = h.inode.dataVersionBig;
@@ -58,7 +68,7 @@ function raiseVersion(op: Op, fs: Fs, h: InodeHandle): void {
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], { allocating: false, items: 5 });
 
   op.apply();
-  fs.committedVersions.note(seq, h.ino, h.inode.dataVersionBig);
+  fs.committedVersions.note(seq, h.ino, h.inode);
   const changed = h.edit();
   touch(fs, changed);
   changed.dataSeq = seq;

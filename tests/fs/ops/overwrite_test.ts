@@ -126,6 +126,13 @@ Deno.test("so is a version that is stamped in the commit under way", async () =>
   assert.deepEqual(await file.afterCrash(), [3n, false]);
 });
 
+Deno.test("so is a version whose last block is cut short and then appended to", async () => {
+  const file = await File.make(stampXattr(1n));
+  await file.cut(5000);
+  await file.put(5000);
+  assert.equal(await versionOf(await file.crashed(), file.ino), 2n);
+});
+
 Deno.test("a truncate that a crash undoes leaves an offline tail its copied version", async () => {
   const file = await File.make(stampXattr(1n)), { m, ino } = file;
   await release(m.fs, { ino, first: 2, last: 2, dataVersion: 1n, caller });
