@@ -66,6 +66,16 @@ function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
 }
 
 /**
+ * Makes up an mtime for contents whose own is not known. With the mtime of the later contents,
+ * `rsync` or a repeated export would take them for those. Two seconds are the coarsest step in which
+ * filesystems keep times.
+ */
+function backdated(record: InodeRecord): InodeRecord {
+  const [sec, nsec] = record.mtime;
+  return { ...record, mtime: [sec - 2, nsec] };
+}
+
+/**
  * Returns the versions from manifests that can belong to the same file as the record. Inode numbers
  * and versions are reused after the volume was rolled back to a snapshot, or fsck has recreated an
  * inode. Only the times can then tell the files apart.
@@ -268,7 +278,7 @@ export class Inventory implements Disposable {
       v.record.version === version && v.record.size === size && !contradict(v.pieces, pieces!);
     const earlier = (packed.find((v) => isCopyOf(v, best)) ?? versions.find(isAlike))?.record ??
       recordOfStamped(best, [...this.history.recordsOf(era, record.ino), record]);
-    return { record: reverted(wanted, earlier ?? best.record), pieces, wanted };
+    return { record: reverted(wanted, earlier ?? backdated(best.record)), pieces, wanted };
   }
 
   /**

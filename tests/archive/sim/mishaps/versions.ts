@@ -42,8 +42,10 @@ const stateOf = ({ mtime, dataVersion }: Node): string => `${millisecondsOf(mtim
 
 export class Versions {
   readonly #byTime = new Map<number, Version>();
-  /** Earlier contents that a restore has given a later time, since it could not learn their own. */
+  /** Earlier contents for which a restore has made up a time, since it could not learn their own. */
   readonly #reverted = new Map<string, Version>();
+  /** The same by that time alone, for when a further restore has to go back from them. */
+  readonly #revertedAt = new Map<number, Version>();
   /** Their inodes, until the administrator has checked that the restore told of them. */
   readonly untold = new Set<number>();
   /** For each inode that fsck has made anew, what it had before. */
@@ -93,12 +95,16 @@ export class Versions {
 
   /** Looks at a file that a restore has made, which is offline. */
   noteRestored(node: Node): void {
-    const stamp = currentStamp(node), last = this.of(node);
-    for (let old: Version | undefined = last; old; old = old.previous ?? this.remadeFrom.get(old)) {
-      if (!isStampOf(old, stamp)) continue;
-      if (old === last) return;
-      this.#reverted.set(stateOf(node), old);
-      return void this.untold.add(node.ino);
+    const stamp = currentStamp(node), time = millisecondsOf(node.mtime), later = time + 2000;
+    const own = this.#reverted.get(stateOf(node)) ?? this.#byTime.get(time);
+    if (own !== undefined && isStampOf(own, stamp)) return;
+    for (const last of [this.#byTime.get(later), this.#revertedAt.get(later)]) {
+      for (let old = last; old; old = old.previous ?? this.remadeFrom.get(old)) {
+        if (!isStampOf(old, stamp)) continue;
+        this.#reverted.set(stateOf(node), old);
+        this.#revertedAt.set(time, old);
+        return void this.untold.add(node.ino);
+      }
     }
   }
 

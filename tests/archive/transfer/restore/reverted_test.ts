@@ -78,3 +78,16 @@ for (const source of ["point", "manifest"]) {
     assert.equal(millisecondsOf(s.edit("f").mtime), mtime);
   });
 }
+
+Deno.test("earlier contents whose mtime is not known do not get that of the last ones", async () => {
+  const s = await Scene.begin();
+  s.put("f", textOf("a"));
+  await s.copy();
+  await s.point();
+  s.remove("f");
+  assert.deepEqual(await s.restore({ paths: ["f"] }), []);
+  await s.stage();
+  const mtime = write(s, "b");
+  await s.point();
+  await assertRestored(s, "a", mtime - 2000);
+});
