@@ -30,7 +30,7 @@ interface PathRow extends Omit<EntryRow, "data"> {
 }
 
 /** A pack is assumed to accept further files for at most this long after its creation. */
-const MAX_OPEN_MS = 600_000;
+export const MAX_OPEN_MS = 600_000;
 const PAGE_ROWS = 1024;
 
 export const timedEntries = ({ head: { era, created }, entries }: Manifest): TimedEntry[] =>

@@ -8,6 +8,7 @@ import { ROOT_INO } from "../../../format/constants.ts";
 import { InodeSet } from "../../stored/catalog/inode_set.ts";
 import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
 import { isUnfinished } from "../../stored/index/inodes.ts";
+import { MAX_OPEN_MS } from "../../stored/index/loose_entries.ts";
 import { isInHome } from "../../stored/state/home.ts";
 import { isDirectory, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
 import type { History, Point } from "../history/history.ts";
@@ -151,6 +152,8 @@ class EraPlanner {
   readonly #history: History;
   readonly #seen = new InodeSet();
   readonly #mayHaveLater: boolean;
+  /** The time of the era's last fork, or 0 if it has none. */
+  readonly #forkedAt: number;
 
   constructor(
     private readonly options: PlanOptions,
@@ -162,6 +165,9 @@ class EraPlanner {
     this.#history = options.inventory.history;
     this.#mayHaveLater = options.at === undefined && point !== undefined &&
       this.#history.points.at(point.nr + 1)?.era === era;
+    const { points } = this.#history;
+    this.#forkedAt = points.ofEra(era).filter(({ isFork }) => isFork)
+      .reduce((latest, { nr, time }) => Math.max(latest, time, points.at(nr - 1)!.time), 0);
   }
 
   get #isOwn(): boolean {
@@ -267,14 +273,46 @@ class EraPlanner {
    * that are free.
    */
   async #addAbandoned(): Promise<void> {
-    const { inventory: { packs }, at } = this.options, { points } = this.#history;
-    const forkedAt = points.ofEra(this.era).filter(({ isFork }) => isFork)
-      .reduce((latest, { nr, time }) => Math.max(latest, time, points.at(nr - 1)!.time), 0);
-    if (forkedAt === 0 || at !== undefined) return;
+    if (this.#forkedAt === 0 || this.options.at !== undefined) return;
     await this.#addPacked((version) =>
-      version.time <= forkedAt && !this.#isNew(version) && !this.#isRecorded(version) &&
-      version.pieces.every(({ pack }) => packs.get(pack).since === Infinity)
+      version.time <= this.#forkedAt && !this.#isNew(version) && !this.#isRecorded(version) &&
+      this.#isInNoPoint(version)
     );
+  }
+
+  #isInNoPoint({ pieces }: PackedVersion): boolean {
+    return pieces.every(({ pack }) => this.options.inventory.packs.get(pack).since === Infinity);
+  }
+
+  /**
+   * Whether a rollback to a snapshot has undone this version, which is later than the point's. No
+   * target notices a rollback if no point was written since the snapshot. The only sign is that
+   * later points lack the version. Two must lack it, because one can miss a recent commit, and the
+   * second must have begun after the version's pack was closed.
+   */
+  #wasUndone(version: PackedVersion): boolean {
+    const point = this.point!, before = this.#history.points.at(point.nr - 1)!, { time } = version;
+    if (before.nr === point.nr || before.era !== this.era || point.damage !== null) return false;
+    return time > this.#forkedAt && time < before.time && time + MAX_OPEN_MS < point.time &&
+      this.#isInNoPoint(version);
+  }
+
+  /** Chooses the contents for a record of the point, and tells of a version that was undone. */
+  async #itemOf(record: InodeRecord, path: string): Promise<Item> {
+    const { inventory, tell } = this.options, undone: number[] = [];
+    const mayBeLater = !this.#livesOn(record);
+    const item = await inventory.itemOf(this.era, record, (version) => {
+      if (!mayBeLater || !this.#accepts(version)) return false;
+      if (!this.#wasUndone(version)) return true;
+      undone.push(version.time);
+      return false;
+    });
+    if (undone.length > 0 && !this.#isOwn) {
+      const at = new Date(Math.max(...undone)).toISOString();
+      const message = `a rollback has undone a later version; \`--at ${at}\` gives that one`;
+      tell({ kind: "note", path, message });
+    }
+    return item;
   }
 
   async #addPacked(isWanted: (version: PackedVersion) => boolean): Promise<void> {
@@ -368,8 +406,7 @@ class EraPlanner {
     if (this.#mayHaveLater && isFile(record)) {
       await inventory.loadCopiesOf(this.era, record.ino, BigInt(record.version));
     }
-    const accepts = this.#livesOn(record) ? () => false : this.#accepts;
-    const own = await inventory.itemOf(this.era, record, accepts);
+    const own = await this.#itemOf(record, path);
     const isProvisional = isUnfinished(record) || this.#isFromSnapshot(record);
     const before = own.pieces === null && !isProvisional
       ? await this.#versionBefore(own.record, path, parent)

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { millisecondsOf } from "../../../../archive/stored/state/inodes.ts";
+import { restore } from "../../../../archive/transfer/restore/restore.ts";
 import { bytesOfText } from "../../../../format/text.ts";
 import { Scene } from "./scene.ts";
 
@@ -91,3 +92,31 @@ Deno.test("earlier contents whose mtime is not known do not get that of the last
   await s.point();
   await assertRestored(s, "a", mtime - 2000);
 });
+
+for (const [points, minutes, letter] of [[1, 15, "b"], [2, 1, "b"], [2, 15, "a"]] as const) {
+  Deno.test(`a rollback and ${points} points, ${minutes} min apart, restore as "${letter}"`, async () => {
+    const s = await Scene.begin();
+    s.put("f", textOf("a"));
+    await s.run();
+    const snapshot = s.disk.snapshot();
+    write(s, "b");
+    await s.copy();
+    s.disk = snapshot;
+    for (let nr = 0; nr < points; nr++) {
+      s.now += minutes * 60_000;
+      s.put(`other${nr}`, "");
+      await s.point();
+    }
+    s.lose();
+    const notes: string[] = [];
+    await restore(s.env(), { all: true }, ({ kind, message }) => {
+      if (kind !== "restored") notes.push(message);
+    });
+    assert.equal((await s.texts()).f, textOf(letter));
+    assert.equal(notes.length, letter === "a" ? 1 : 0);
+    if (letter === "b") return;
+    s.lose();
+    await s.restore({ all: true, at: Date.parse(/--at (\S+Z)/.exec(notes[0])![1]) });
+    assert.equal((await s.texts()).f, textOf("b"));
+  });
+}
