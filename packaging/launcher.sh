@@ -17,6 +17,15 @@ fi
 # The runtime fails in a working directory that is gone, or that this user may not search. Leave it
 # for one where no file can be created, so that a relative path fails and does not name another file.
 if [ -z "$PWD" ] || ! [ -d "$PWD/." ]; then
+  # Only "." and ".." exist in every directory.
+  for word; do
+    case /${word#-*=}/ in
+    /./* | /../*)
+      echo "scoutfs: $word: the current directory cannot be reached; give an absolute path" >&2
+      exit 1
+      ;;
+    esac
+  done
   echo "warning: the current directory cannot be reached, so only absolute paths work" >&2
   cd /proc/sys/kernel/random || exit 1
 fi

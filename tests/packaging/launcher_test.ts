@@ -36,6 +36,14 @@ Deno.test("from a deleted directory, it starts where relative paths fail", () =>
   assertLeft(started("cd d; rmdir ../d; $S df"));
 });
 
+Deno.test("there it refuses the relative paths that would name another directory", () => {
+  for (const path of [".", "..", "./", "../x", "--to=."]) {
+    const [directory, messages] = started(`cd d; rmdir ../d; $S import ${path} || echo $?`);
+    assert.equal(directory, "1");
+    assert.ok(messages.includes(`scoutfs: ${path}: the current directory cannot be reached`));
+  }
+});
+
 testUnless(Deno.uid() === 0 ? null : "not root", "so it does for a user in root's home", () => {
   assertLeft(started("cd d; chmod 700 .; setpriv --reuid 65534 $S df"));
 });
