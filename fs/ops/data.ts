@@ -418,7 +418,7 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   const oldSize = inode.size;
   // A deferred write was prepared when it was answered.
   const overwrites = rq.deferred === undefined && isOverwrite(fs, h, pos);
-  if (overwrites && prepareOverwrite(op, fs, h) === "version raised") return 0;
+  if (overwrites && prepareOverwrite(op, fs, h, hold) === "version raised") return 0;
   // If the write begins after the file's last block, the rest of that block becomes visible and
   // must be zeroed.
   const endBlkno = pos - pos % SM_SIZE > oldSize ? readEnd(op, fs, h, oldSize) : 0;

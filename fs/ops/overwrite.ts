@@ -16,7 +16,7 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { xattrNameHash } from "../../format/hash.ts";
 import { bytesOfText } from "../../format/text.ts";
 import type { Fs } from "../engine/fs.ts";
-import type { Op } from "../engine/op.ts";
+import type { HoldOptions, Op } from "../engine/op.ts";
 import { touch } from "./file.ts";
 import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
 import { findXattr } from "./xattr_items.ts";
@@ -33,18 +33,24 @@ export function isOverwrite(fs: Fs, { ino, inode: { size } }: InodeHandle, pos: 
 /**
  * Call this while gathering, and only if the whole file is online: offline blocks cannot be staged
  * for a version without a copy. It suspends if a commit has to come first. "version raised" means
- * that it has used up the operation, which the caller must end and then run again.
+ * that it has used up the operation, which the caller must end and then run again. `hold` is the
+ * caller's own, so that a change without space fails before the version is raised.
  *
  * After "ready", the apply phase may call `fs.committedVersions.forget`. That spares the file's
  * later overwrites in this transaction the search for attributes.
  */
-export function prepareOverwrite(op: Op, fs: Fs, h: InodeHandle): "ready" | "version raised" {
+export function prepareOverwrite(
+  op: Op,
+  fs: Fs,
+  h: InodeHandle,
+  hold: HoldOptions,
+): "ready" | "version raised" {
   const { trans } = fs, committed = fs.committedVersions.of(trans.seq, h.ino)?.version;
   // A write during a commit may be deferred to the next transaction, so it is always checked.
   if (h.dataSeq === trans.seq && committed === undefined && !trans.isFrozen) return "ready";
   const current = h.inode.dataVersionBig;
   if (hasCopy(op, fs, h, current)) {
-    raiseVersion(op, fs, h);
+    raiseVersion(op, fs, h, hold);
     return "version raised";
   }
   if (committed !== undefined && committed !== current && hasCopy(op, fs, h, committed)) {
@@ -64,8 +70,8 @@ function hasCopy(op: Op, fs: Fs, { ino, lock }: InodeHandle, version: bigint): b
   return has(stampXattr(version)) || (version === IMPORTED_VERSION && has(ORIGIN_XATTR));
 }
 
-function raiseVersion(op: Op, fs: Fs, h: InodeHandle): void {
-  const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], { allocating: false, items: 5 });
+function raiseVersion(op: Op, fs: Fs, h: InodeHandle, hold: HoldOptions): void {
+  const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], hold);
 
   op.apply();
   fs.committedVersions.note(seq, h.ino, h.inode);

@@ -98,19 +98,20 @@ function punchStep(op: Op, fs: Fs, rq: PunchRequest, from: number): Step {
   const head = gatherZeroing(op, fs, h, from, headEnd, fs.scratch.headPage);
   const tailStart = Math.max(first, end) * SM_SIZE;
   const tail = gatherZeroing(op, fs, h, tailStart, Math.min(stop, size), fs.scratch.tailPage);
-  const overwrites = head !== null || tail !== null;
-  if (overwrites && prepareOverwrite(op, fs, h) === "version raised") return from;
   const extents = new FileExtents(op, fs, h, first, end, STEP_EXTENTS + 3);
   const reachable = Math.min(end, extents.horizon);
   const met = first < end ? extents.next(first) : null;
   if (!changesContents && (met === null || met.start >= end)) return "done";
   const loss = changesContents ? lossByChange(op, fs, h) : null;
-  const seq = gatherUpdate(op, fs, [{ h, dataSeq: changesContents }], {
+  const hold = {
     // The hold is allocating only if the hole splits an extent, which adds an item. All other
     // punches work on a full metadata device.
     allocating: met !== null && met.start < first && met.start + met.len > end,
     items: STEP_ITEMS + (loss?.items ?? 0),
-  });
+  };
+  const overwrites = head !== null || tail !== null;
+  if (overwrites && prepareOverwrite(op, fs, h, hold) === "version raised") return from;
+  const seq = gatherUpdate(op, fs, [{ h, dataSeq: changesContents }], hold);
 
   op.apply();
   const free = (blkno: number, len: number) => freeBlocks(op, fs, blkno, len);

@@ -5,6 +5,7 @@
 
 import assert from "node:assert/strict";
 import { ORIGIN_XATTR, stampXattr } from "../../../format/archive_names.ts";
+import { ENOSPC } from "../../../format/errno.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { getattr } from "../../../fs/ops/attr.ts";
@@ -29,8 +30,12 @@ const versionOf = (m: LocalFs, ino: number) =>
 class File {
   constructor(readonly m: LocalFs, readonly ino: number) {}
 
-  static async make(attribute: string | null, isParanoid = false): Promise<File> {
-    const sizes = { metaBytes: 2 ** 30, dataBytes: 2 ** 33 };
+  static async make(
+    attribute: string | null,
+    isParanoid = false,
+    dataBytes = 2 ** 33,
+  ): Promise<File> {
+    const sizes = { metaBytes: 2 ** 30, dataBytes };
     const cluster = await LocalCluster.make({ queued: true, ...sizes });
     const paranoid = isParanoid ? { random: new SeededRandom(1), suspendPerMille: 100 } : null;
     const m = await LocalFs.mount(cluster, { paranoid });
@@ -139,6 +144,19 @@ Deno.test("a truncate that a crash undoes leaves an offline tail its copied vers
   await m.fs.trans.commit();
   await file.cut(5000);
   assert.equal(await versionOf(await file.crashed(), ino), 1n);
+});
+
+Deno.test("an overwrite that finds no space leaves the file its copied version", async () => {
+  const file = await File.make(null, false, 2 ** 25), { m, ino } = file;
+  await file.cut(100 * SIZE);
+  await file.set(stampXattr(2n));
+  const other = await m.run((op, fs) => create(op, fs, 1, bytesOfText("g"), 0o100644), caller);
+  const fill = async () => {
+    for (let at = 0;; at += 4096) await new File(m, other).put(at);
+  };
+  await assert.rejects(fill, { errno: ENOSPC });
+  await assert.rejects(file.put(50 * SIZE), { errno: ENOSPC });
+  assert.equal(await versionOf(m, ino), 2n);
 });
 
 Deno.test("only the first overwrite of a copied file costs a commit", async () => {
