@@ -133,18 +133,20 @@ Deno.test("operating: fsck.scoutfs where the runtime cannot begin, and where the
           stderr: "piped",
         }).spawn(),
       );
-    // The runtime cannot begin where its directory is gone, or with so few files.
-    for (const before of [`mkdir ${dir}/x && cd ${dir}/x && rmdir ${dir}/x &&`, "ulimit -n 15;"]) {
-      const { code, err } = await helper(before, {}, "-a");
-      assert.equal(code, 128, err);
-      assert.match(err, /^fsck.scoutfs: the program cannot be run:$/m);
-    }
+    // The runtime cannot begin with so few files.
+    const starved = await helper("ulimit -n 15;", {}, "-a");
+    assert.equal(starved.code, 128, starved.err);
+    assert.match(starved.err, /^fsck.scoutfs: the program cannot be run:$/m);
     const bare = { PATH: `${dir}/no-programs` };
     const undone = await helper("", bare, "-fnC0", "--undo", `${dir}/u`);
     assert.equal(undone.code, 16, "-n reaches the program");
     assert.match(undone.err, /--undo needs a repair/);
     assert.equal((await helper("", bare, "-VTM", "-frC7", "-va")).code, 1);
     assert.equal((await helper("", bare, "-aC0", "-f")).code, 0);
+    // Nor can it in a directory that is gone, so the launcher leaves that directory.
+    const gone = await helper(`mkdir ${dir}/x && cd ${dir}/x && rmdir ${dir}/x &&`, {}, "-af");
+    assert.equal(gone.code, 0, gone.err);
+    assert.match(gone.err, /the current directory cannot be reached/);
   });
 });
 
