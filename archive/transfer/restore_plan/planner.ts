@@ -152,8 +152,7 @@ class EraPlanner {
   readonly #history: History;
   readonly #seen = new InodeSet();
   readonly #mayHaveLater: boolean;
-  /** The time of the era's last fork, or 0 if it has none. */
-  readonly #forkedAt: number;
+  #knownForkedAt: number | undefined;
 
   constructor(
     private readonly options: PlanOptions,
@@ -165,8 +164,12 @@ class EraPlanner {
     this.#history = options.inventory.history;
     this.#mayHaveLater = options.at === undefined && point !== undefined &&
       this.#history.points.at(point.nr + 1)?.era === era;
+  }
+
+  /** The time of the era's last fork, or 0 if it has none. Finding it reads all the era's points. */
+  get #forkedAt(): number {
     const { points } = this.#history;
-    this.#forkedAt = points.ofEra(era).filter(({ isFork }) => isFork)
+    return this.#knownForkedAt ??= points.ofEra(this.era).filter(({ isFork }) => isFork)
       .reduce((latest, { nr, time }) => Math.max(latest, time, points.at(nr - 1)!.time), 0);
   }
 
@@ -293,8 +296,8 @@ class EraPlanner {
   #wasUndone(version: PackedVersion): boolean {
     const point = this.point!, before = this.#history.points.at(point.nr - 1)!, { time } = version;
     if (before.nr === point.nr || before.era !== this.era || point.damage !== null) return false;
-    return time > this.#forkedAt && time < before.time && time + MAX_OPEN_MS < point.time &&
-      this.#isInNoPoint(version);
+    return time < before.time && time + MAX_OPEN_MS < point.time && this.#isInNoPoint(version) &&
+      time > this.#forkedAt;
   }
 
   /** Chooses the contents for a record of the point, and tells of a version that was undone. */
