@@ -12,7 +12,7 @@ import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
 const SIGNAL_MS = 1000;
 
 const progress = new Progress("long");
-const hasPassed = (file: string) => progress.stateOf(file) === "passed";
+const hasPassed = (file: string) => progress.stateOf({ file }) === "passed";
 
 const all = testFiles().filter((file) => longVariablesOf(file).length > 0);
 const chosen = all.filter((f) => Deno.args.length === 0 || Deno.args.some((w) => f.includes(w)));
@@ -25,7 +25,7 @@ async function work(): Promise<void> {
     if (result.failed > 0) await pause(SIGNAL_MS);
     if (stop.aborted) return;
     const { passed, failed, skipped, seconds, output } = result;
-    progress.record(file, failed === 0 && passed > 0, output);
+    progress.record({ file }, failed === 0 && passed > 0, output);
     console.log(
       `${file}: ${passed} passed, ${failed} failed, ${skipped} skipped, ${seconds | 0} s`,
     );
@@ -36,7 +36,9 @@ ensurePackages(TEST_PACKAGES);
 await Promise.all([work(), work()]);
 console.log(`== all runs on this source; their output is in ${progress.folder}`);
 for (const file of chosen) {
-  console.log(`${progress.stateOf(file).padEnd(9)}${file} (${longVariablesOf(file).join(", ")})`);
+  console.log(
+    `${progress.stateOf({ file }).padEnd(9)}${file} (${longVariablesOf(file).join(", ")})`,
+  );
 }
 console.log(`${all.filter(hasPassed).length} of all ${all.length} long forms have passed`);
 Deno.exit(chosen.length > 0 && chosen.every(hasPassed) ? 0 : 1);

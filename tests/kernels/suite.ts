@@ -9,7 +9,7 @@ import { availableParallelism } from "node:os";
 import { setTimeout as pause } from "node:timers/promises";
 import { root } from "../house/imports.ts";
 import { Failures } from "../runner/failures.ts";
-import { Progress } from "../runner/progress.ts";
+import { Progress, type TestRun } from "../runner/progress.ts";
 import { countsIn, TEST_ENV, testCommand } from "../runner/test_file.ts";
 import type { KernelVersion } from "./debian.ts";
 import { quoted, runInGuest } from "./job.ts";
@@ -27,13 +27,10 @@ interface Outcome {
   readonly output: string;
 }
 
-interface Run {
+interface Run extends Required<TestRun> {
   readonly version: KernelVersion;
   readonly machine: Machine;
-  readonly file: string;
 }
-
-const nameOf = ({ version, machine, file }: Run): string => `${version}/${machine.name}/${file}`;
 
 async function runFile({ version, machine, file }: Run, stop: AbortSignal): Promise<Outcome> {
   const chunks: Uint8Array[] = [];
@@ -52,10 +49,10 @@ async function runFile({ version, machine, file }: Run, stop: AbortSignal): Prom
   return { hasPassed, output: hasPassed ? said : `${said}\n== the kernel's console\n${console}` };
 }
 
-function cellOf(progress: Progress, test: string): string {
-  const state = progress.stateOf(test);
+function cellOf(progress: Progress, run: Run): string {
+  const state = progress.stateOf(run);
   if (state !== "passed") return state;
-  const { passed, skipped } = countsIn(progress.outputOf(test))!;
+  const { passed, skipped } = countsIn(progress.outputOf(run))!;
   return skipped === 0 ? `${passed} ok` : `${passed} ok, ${skipped} skipped`;
 }
 
@@ -70,21 +67,24 @@ export async function runSuite(
   const began = new Date().toISOString().replaceAll(":", "");
   const failures = new Failures(`${root}build/failures/${began}`);
   const runsOf = (file: string): Run[] =>
-    versions.map((version) => ({ version, machine: machineFor(file, version), file }));
+    versions.map((version) => {
+      const machine = machineFor(file, version);
+      return { version, machine, file, place: `${version}/${machine.name}` };
+    });
   const runs = files.flatMap(runsOf);
-  const open = () => runs.filter((r) => progress.stateOf(nameOf(r)) !== "passed");
+  const open = () => runs.filter((r) => progress.stateOf(r) !== "passed");
   const queue = open();
   const work = async () => {
     for (let run = queue.shift(); run !== undefined; run = queue.shift()) {
-      const start = performance.now(), test = nameOf(run);
+      const start = performance.now();
       const { hasPassed, output } = await runFile(run, stop);
       // Ctrl-C also reaches the guest, which may end before this process has heard of the signal.
       if (!hasPassed) await pause(SIGNAL_MS);
       if (stop.aborted) return;
-      progress.record(test, hasPassed, output);
-      if (!hasPassed) failures.keep(test, output);
+      progress.record(run, hasPassed, output);
+      if (!hasPassed) failures.keep(`${run.place}/${run.file}`, output);
       const seconds = Math.round((performance.now() - start) / 1000);
-      console.log(`${run.file} on ${run.version}: ${cellOf(progress, test)}, ${seconds} s`);
+      console.log(`${run.file} on ${run.version}: ${cellOf(progress, run)}, ${seconds} s`);
     }
   };
   await Promise.all(Array.from({ length: GUESTS }, work));
@@ -97,7 +97,7 @@ export async function runSuite(
   for (const file of files) {
     const machines = new Set(runsOf(file).map(({ machine }) => machine.name));
     printRow(
-      runsOf(file).map((run) => cellOf(progress, nameOf(run))),
+      runsOf(file).map((run) => cellOf(progress, run)),
       `${file} (${[...machines].join(", ")})`,
     );
   }
