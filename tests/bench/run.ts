@@ -39,6 +39,8 @@ interface Row {
   warm?: boolean;
   /** The row that makes what this one works on. */
   needs?: string;
+  /** The row that removes what this one makes, so that the next round can make it again. */
+  undoneBy?: string;
   unit?: "B/s";
 }
 
@@ -77,13 +79,13 @@ const WRITE_ROW = "sequential write 1 MiB";
 
 /** In order: later rows use what earlier ones made, and the last rows of a round remove it. */
 const ROWS: Row[] = [
-  { name: "create+close", op: "create", count: (o) => o.files },
+  { name: "create+close", op: "create", count: (o) => o.files, undoneBy: "unlink" },
   { name: "stat warm", op: "stat", count: (o) => o.files, needs: "create+close" },
   { name: "stat cold", op: "stat", count: (o) => o.files, cold: true, needs: "create+close" },
   { name: "fstat", op: "fstat", count: (o) => o.files * 10, needs: "create+close" },
   { name: "ls -l cold", op: "lsl", count: (o) => o.files, cold: true, needs: "create+close" },
   { name: "readdir", op: "readdir", count: (o) => o.files, cold: true, needs: "create+close" },
-  { name: "mkdir", op: "mkdir", count: (o) => o.files / 4 },
+  { name: "mkdir", op: "mkdir", count: (o) => o.files / 4, undoneBy: "rmdir" },
   { name: "rmdir", op: "rmdir", count: (o) => o.files / 4, needs: "mkdir" },
   { name: "fsync append 4 KiB", op: "fsync", count: (o) => o.files / 2 },
   { name: "fsync append 4 KiB, 16 callers", op: "fsync16", count: (o) => o.files * 2 },
@@ -187,7 +189,8 @@ if (other !== undefined) {
 }
 const o = options(Deno.args);
 const rows = ROWS.filter((r) => o.rows.length === 0 || o.rows.some((w) => r.name.includes(w)));
-const run = ROWS.filter((r) => rows.includes(r) || rows.some((w) => w.needs === r.name));
+const needed = ROWS.filter((r) => rows.includes(r) || rows.some((w) => w.needs === r.name));
+const run = ROWS.filter((r) => needed.includes(r) || needed.some((w) => w.undoneBy === r.name));
 const store = o.store === null ? tmpfs() : folder(o.store);
 const all = await beds(store.path, o.systems, undefined, o.beside);
 try {
