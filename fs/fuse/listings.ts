@@ -2,7 +2,8 @@
  * Makes sure that every listing of a directory ends, even if the program keeps adding entries, for
  * example by renaming each name that it reads. A listing ends at the position that a new entry
  * would have had when the listing began. Entries that are created later appear in the next listing.
- * rewinddir(3) begins a new listing.
+ * rewinddir(3) begins a new listing. A name that a rename replaces is not a new entry, and keeps
+ * its position (fs/ops/rename.ts).
  */
 
 export class Listings {

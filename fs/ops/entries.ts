@@ -127,7 +127,12 @@ export interface Link {
 export function gatherAddLink(op: Op, fs: Fs, link: Link, fresh: boolean): void {
   mustNotExist(op, fs, link.dirLock, direntKey(link.dir, link.hash, link.pos));
   mustNotExist(op, fs, link.dirLock, readdirKey(link.dir, link.pos));
-  if (!fresh) mustNotExist(op, fs, link.inoLock, backrefKey(link.ino, link.dir, link.pos));
+  if (!fresh) gatherAddBackref(op, fs, link);
+}
+
+/** Replaces `gatherAddLink` for a link that takes the position of a link which is being removed. */
+export function gatherAddBackref(op: Op, fs: Fs, link: Link): void {
+  mustNotExist(op, fs, link.inoLock, backrefKey(link.ino, link.dir, link.pos));
 }
 
 function mustNotExist(op: Op, fs: Fs, lock: ClusterLock, key: Key): void {

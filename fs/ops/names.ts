@@ -81,8 +81,8 @@ export const CREATE_ITEMS = 20;
 /** An upper bound of the items that adding or removing a link changes. */
 const LINK_ITEMS = 14;
 
-const isDot = (name: Uint8Array): boolean => name.length === 1 && name[0] === DOT;
-const isDotDot = (name: Uint8Array): boolean =>
+export const isDot = (name: Uint8Array): boolean => name.length === 1 && name[0] === DOT;
+export const isDotDot = (name: Uint8Array): boolean =>
   name.length === 2 && name[0] === DOT && name[1] === DOT;
 
 /**
@@ -264,12 +264,17 @@ export function growParent(
   if (subdir) p.nlink += 1;
 }
 
-/** Describes a new link to `h` at the next free position of `parent`. */
-export function newLink(parent: InodeHandle, hash: Link["hash"], h: InodeHandle): Link {
+/** Describes a new link to `h` in `parent`, by default at its next free position. */
+export function newLink(
+  parent: InodeHandle,
+  hash: Link["hash"],
+  h: InodeHandle,
+  pos = parent.inode.nextReaddirPos,
+): Link {
   return {
     dir: parent.ino,
     dirLock: parent.lock,
-    pos: parent.inode.nextReaddirPos,
+    pos,
     hash,
     ino: h.ino,
     inoLock: h.lock,

@@ -20,7 +20,14 @@ import {
   writeInode,
 } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
-import { addLink, checkName, findEntry, gatherAddLink, removeLink } from "./entries.ts";
+import {
+  addLink,
+  checkName,
+  findEntry,
+  gatherAddBackref,
+  gatherAddLink,
+  removeLink,
+} from "./entries.ts";
 import {
   becomeOrphan,
   gatherOrphan,
@@ -91,8 +98,10 @@ export function rename(
   if (oi.isDir && across && nd.inode.nlink >= LINK_MAX) throw errnoError(EMLINK);
   const oldLink = gatherRemoval(op, fs, od, from, oi);
   const overLink = over === null || ni === null ? null : gatherRemoval(op, fs, nd, over, ni);
-  const link = newLink(nd, newHash, oi);
-  gatherAddLink(op, fs, link, false);
+  // A replaced name keeps its position, so that a listing which is under way shows it exactly once.
+  const link = newLink(nd, newHash, oi, over?.pos);
+  if (over === null) gatherAddLink(op, fs, link, false);
+  else gatherAddBackref(op, fs, link);
   const last = ni !== null && isLastLink(ni);
   if (last) gatherOrphan(op, fs);
   const updates: InodeUpdate[] = [{ h: od, dataSeq: false }, { h: oi, dataSeq: false }];

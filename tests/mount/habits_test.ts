@@ -77,6 +77,18 @@ mountTest("a listing ends although the directory grows with every entry", {}, as
   }
 });
 
+mountTest("a listing shows once each name that is replaced meanwhile", {}, async (v) => {
+  await v.mount();
+  const dir = `${v.mnt}/dir`, names = Array.from({ length: 3000 }, (_, i) => `${i + 1}`);
+  await v.sh("mkdir dir; cd dir; seq 3000 | xargs touch");
+  const listed = await v.sh(`perl -le 'opendir(D, "dir"); my $first = readdir(D);
+    for (1 .. 30) { my $new = $_ % 2 ? "new" : "dir/new";
+      open(F, ">$new"); close(F); rename($new, "dir/" . 100 * $_) or die }
+    print for $first, readdir(D)'`);
+  assert.deepEqual(listed.trim().split("\n").sort(), [".", "..", ...names].sort());
+  assert.equal((await Array.fromAsync(Deno.readDir(dir))).length, names.length);
+});
+
 mountTest(
   "a shared directory hands its group on, whoever makes directories in it",
   {},

@@ -116,10 +116,10 @@ class Model {
         throw node.kind === "dir" ? ENOTDIR : EISDIR;
       }
       if (over.entries.size > 0) throw ENOTEMPTY;
-      nd.entries.delete(newName);
       this.#drop(nd, over);
     }
     od.entries.delete(name);
+    // As in a Map, a replaced name keeps its place in the listing.
     nd.entries.set(newName, node);
     if (node.kind === "dir") {
       od.nlink--;
