@@ -82,12 +82,14 @@ function learningOnFailure(context: ServeContext, req: FuseRequest, w: Write): A
 }
 
 /** Handles a write that bypasses the kernel's page cache, with or without O_DIRECT. */
-function writeDirectly({ fs, cache, sizes }: ServeContext, req: FuseRequest, w: Write): Answer {
+function writeDirectly(context: ServeContext, req: FuseRequest, w: Write): Answer {
+  const { fs, cache, sizes } = context;
   const put = (bytes: number): number => putWritten(req, bytes);
   // For an append, drop all pages. Its offset is only the last size that the kernel knew, so the
   // data can land anywhere.
   const range = w.append ? undefined : { from: w.offset, to: w.offset + w.data.length };
-  const written = cache.withoutPages(w.ino, () => write(fs, w), range);
+  const apply = () => w.direct && !w.append ? writeWhole(context, w) : write(fs, w);
+  const written = cache.withoutPages(w.ino, apply, range);
   // With O_SYNC, announce the size to other mounts here, because the kernel sends no FSYNC after a
   // direct write.
   if (w.sync) {
@@ -97,6 +99,26 @@ function writeDirectly({ fs, cache, sizes }: ServeContext, req: FuseRequest, w: 
     });
   }
   return written instanceof Promise ? written.then(put) : put(written);
+}
+
+/**
+ * Writes all of the data, or throws the error that prevents it, such as ENOSPC. A short count would
+ * hide that error, because the kernel turns it into EIO if the write is asynchronous.
+ */
+function writeWhole(context: ServeContext, w: Write): number | Promise<number> {
+  const rest = async (done: number): Promise<number> => {
+    if (done === w.data.length) return done;
+    const left = { ...w, offset: w.offset + done, data: w.data.subarray(done), aligned: false };
+    try {
+      return done + await writeWhole(context, left);
+    } catch (e) {
+      // The first part may have made the file longer, but after an error the kernel keeps its size.
+      context.sizes.doubt(w.ino, 0);
+      throw e;
+    }
+  };
+  const written = write(context.fs, w);
+  return written === w.data.length ? written : Promise.resolve(written).then(rest);
 }
 
 function writePage({ fs, notifier, writeOuts }: ServeContext, req: FuseRequest, w: Write): Answer {

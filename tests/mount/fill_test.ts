@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { mountTest, type TestVolume } from "../helpers/volume.ts";
 
+const HELPERS = new URL("../cluster", import.meta.url).pathname;
 const LONG = Deno.env.get("SCOUTFS_FILL_ROUNDS");
 const ROUNDS = Number(LONG ?? 2);
 /** Log merging gives metadata space back some time after the last change, in seconds. */
@@ -64,4 +65,22 @@ mountTest("filled by ordinary programs and emptied, a volume has all its space",
   await v.umountAndWait();
   const checked = await v.scoutfs("fsck", "-n", v.meta, v.data);
   assert.equal(checked.code, 0, checked.out);
+});
+
+mountTest("an asynchronous write that only partly fits fails with ENOSPC", {
+  dataBytes: 96 << 20,
+}, async (v) => {
+  await v.mount();
+  await fill(v, "cat /dev/zero >large");
+  await v.sh("truncate -s -512K large; sync large");
+  await fill(
+    v,
+    `PYTHONPATH='${HELPERS}' python3 -B -c '
+import mmap, os
+from recall_calls import Aio
+fd, aio = os.open("f", os.O_RDWR | os.O_CREAT | os.O_DIRECT), Aio(1)
+aio.submit(fd, mmap.mmap(-1, 1 << 20), 0, write=True)
+aio.finish(1)'`,
+  );
+  await v.umountAndWait();
 });
