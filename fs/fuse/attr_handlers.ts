@@ -22,6 +22,7 @@ export function attrHandlers(context: ServeContext, table: HandlerTable): void {
     const changes = decodeSetattr(req, fs.clock.realtime());
     const change = () => setattrJob(fs, req.ino, changes, req, req.unique);
     const answer = () => putAttributes(context, req);
+    if (changes.atime && context.sizes.probes.isOwnTouch(req.ino, changes.atime)) return answer();
     if (changes.size !== undefined) return answerTruncation(context, req, change(), answer);
     // Write out the file's dirty pages first. If they were written later, that write would replace
     // the mtime that the program is setting.

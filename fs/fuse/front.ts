@@ -129,7 +129,7 @@ function contextOf(parts: FrontParts): ServeContext {
     notifier,
     cache,
     writeOuts,
-    sizes: new KernelSizes(fs, cache, parts.refresher, probes, allParked),
+    sizes: new KernelSizes(fs, cache, parts.refresher, probes, notifier, allParked),
     leases: parts.leases,
     freshOffline: new LeaseExpiries(parts.leases),
     listers: new Listers(),

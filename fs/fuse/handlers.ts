@@ -36,7 +36,7 @@ export function requestHandlers(context: ServeContext): HandlerTable {
     fs.reservations.delete(ino);
     onUnused(ino, unlinked);
   };
-  const names = new KnownNames();
+  const names = new KnownNames(context.kernel);
   fs.onOrphanInUse = orphanEvictor(context, names);
   nameHandlers(context, names, handlers);
   if (isDirSync(fs.options.vfs)) commitNameChanges(context, handlers);

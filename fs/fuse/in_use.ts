@@ -40,8 +40,9 @@ const INODES_PER_LOOK = 256;
 export interface Refresher extends SizeRaiser, SizeReader {
   /**
    * Looks up these paths, relative to the root. That makes the kernel move its cached directory.
+   * Returns false if a lookup has failed.
    */
-  lookUp(paths: readonly Uint8Array[]): Promise<void>;
+  lookUp(paths: readonly Uint8Array[]): Promise<boolean>;
 }
 
 /**
@@ -210,7 +211,7 @@ export class InodesInUse {
     if (roots !== this.#roots) this.#unseen = beliefs.size;
     this.#roots = roots;
     const inos = [...beliefs.keys().take(Math.min(this.#unseen, INODES_PER_LOOK))];
-    const paths: Uint8Array[] = [];
+    const moved = new Map<number, Uint8Array>();
     this.#unseen -= inos.length;
     for (const ino of inos) {
       const before = beliefs.get(ino);
@@ -222,10 +223,13 @@ export class InodesInUse {
       const isDue = fs.locks.readableInode(ino) !== null || await fs.committed.read(isOutdated, sb);
       const refresh = () => before === OPEN_FILE ? this.#refreshSize(ino) : this.#refreshPlace(ino);
       const path = isDue ? await refresh() : null;
-      if (path !== null) paths.push(path);
+      if (path !== null) moved.set(ino, path);
       await slice.pause();
     }
-    if (paths.length > 0) await this.kernel.lookUp(paths);
+    if (moved.size === 0 || await this.kernel.lookUp([...moved.values()])) return;
+    // The kernel cannot move a directory while a call is changing its old parent. Try again after
+    // the next commit, which that change will cause.
+    for (const ino of moved.keys()) beliefs.set(ino, ELSEWHERE);
   }
 
   /** Returns a fingerprint of the item trees, which stays the same if a commit changes no item. */

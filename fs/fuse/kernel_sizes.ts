@@ -6,7 +6,7 @@
  * kernel did not see. The kernel learns the size before an open or a file lock returns, and before
  * another mount's fsync, ftruncate or fallocate does (fs/engine/size_locks.ts). The kernel also
  * learns of growth before a READ or an fstat is answered, and of a smaller size before a READ fills
- * pages beyond it. A notification raises the size (size_notice.ts). Only a lookup can lower it
+ * pages beyond it. A notification raises the size (size_notice.ts). Only a reply can lower it
  * (size_probes.ts).
  *
  * Invariants:
@@ -35,6 +35,7 @@ import { findInode } from "../ops/inode.ts";
 import * as abi from "./abi.ts";
 import type { KernelCache } from "./kernel_cache.ts";
 import { LateSizes, type SizeAnswer } from "./late_sizes.ts";
+import type { QueueNotifier } from "./notify.ts";
 import { FuseRequest } from "./request.ts";
 import type { SizeProbes } from "./size_probes.ts";
 
@@ -75,6 +76,8 @@ class Doubt {
    * it before and after a wait.
    */
   reasons = 0;
+  /** Set when an append has begun beyond the file's end. The next append would do the same. */
+  hasAppendsBeyondEnd = false;
   /**
    * The running lookup that is to lower the size, or null. `since` bounds the sizes that the kernel
    * may have adopted since the lookup began.
@@ -112,9 +115,10 @@ export class KernelSizes {
     private readonly cache: KernelCache,
     private readonly kernel: SizeRaiser,
     readonly probes: SizeProbes,
-    allParked: () => Iterable<FuseRequest>,
+    notifier: QueueNotifier,
+    allParked: () => IteratorObject<FuseRequest>,
   ) {
-    this.late = new LateSizes(fs.clock, allParked, (answer) => {
+    this.late = new LateSizes(fs.clock, notifier, allParked, (answer) => {
       if (this.#doubtAgain(answer) && fs.refs.openCount(answer.ino) > 0) {
         void this.#learnNow(answer.ino);
       }
@@ -165,7 +169,10 @@ export class KernelSizes {
     if (caller.opcode !== abi.WRITE || (caller.u32(32) & O_APPEND) === 0) return;
     // After an append, the kernel takes the request's offset plus its length as the new size. That
     // is wrong if the offset was not the true end of the file.
-    if (caller.u64(8) !== oldSize) this.doubt(ino, caller.u64(8) + caller.u32(16));
+    const offset = caller.u64(8);
+    if (offset !== oldSize) this.doubt(ino, offset + caller.u32(16));
+    const doubt = offset > oldSize ? this.#doubts.get(ino) : undefined;
+    if (doubt !== undefined) doubt.hasAppendsBeyondEnd = true;
   }
 
   /**
@@ -333,7 +340,8 @@ export class KernelSizes {
    */
   async #learn(files: () => number[], then = () => {}): Promise<boolean> {
     const inDoubt = () => files().filter((ino) => this.#doubts.has(ino));
-    const hopeless = new Set<number>();
+    const hopeless = new Set<number>(), applied = this.late.untilApplied(files());
+    if (applied !== null) await applied;
     for (let probes = 0;; probes++) {
       const [first] = inDoubt();
       const pins = first === undefined ? null : await this.#pin(first);
@@ -494,7 +502,7 @@ export class KernelSizes {
     if (doubt === undefined) return true;
     if (doubt.probe !== null) return doubt.probe.done;
     const since = new Bounds();
-    const done = this.#probe(ino).then((size) => {
+    const done = this.#probe(ino, doubt).then((size) => {
       doubt.probe = null;
       if (size === null) return false;
       since.widen(size);
@@ -506,8 +514,12 @@ export class KernelSizes {
     return done;
   }
 
-  async #probe(ino: number): Promise<number | null> {
+  async #probe(ino: number, doubt: Doubt): Promise<number | null> {
     await this.growthOf(ino);
+    if (doubt.hasAppendsBeyondEnd) {
+      doubt.hasAppendsBeyondEnd = false;
+      await this.#unlessLocked(ino, this.probes.setBetweenWrites(ino));
+    }
     const probe = await this.probes.start(ino);
     if (probe === null) return null;
     // The lookup that changes the size then waits for the file's locked pages. Of two lookups, the

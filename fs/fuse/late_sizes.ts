@@ -6,16 +6,22 @@
  * can be late by a second. If another mount changes the size meanwhile, the late thread undoes what
  * kernel_sizes.ts has told the kernel. So once the mount loses the file's lock, such an answer is
  * *contested* for a while, and kernel_sizes.ts checks the size anew before each open or file lock.
+ * The late thread also discards the pages beyond its size, even dirty ones. So kernel_sizes.ts first
+ * waits for that thread (`untilApplied`).
  */
 
 import { INODE_GROUP_SIZE } from "../../format/constants.ts";
-import { sleep, type Timers } from "../io/env.ts";
+import { sleep, type Timers, waitAtMost } from "../io/env.ts";
 import { GETXATTR } from "./abi.ts";
+import type { QueueNotifier } from "./notify.ts";
 import type { FuseRequest } from "./request.ts";
+import { holdsInodeLock } from "./write_outs.ts";
 
 /** We assume that a thread has processed its answer after this time. */
 export const LATE_MS = 10_000;
 const LOOK_MS = 1000;
+/** How often a wait for the inode's lock checks whether a parked request holds that lock. */
+const POLL_MS = 10;
 
 export interface SizeAnswer {
   readonly ino: number;
@@ -23,6 +29,8 @@ export interface SizeAnswer {
   readonly thread: number;
   readonly unique: number;
   readonly at: number;
+  /** The wait of `untilApplied` for this answer's thread, once it has begun. */
+  applied?: Promise<void>;
 }
 
 export class LateSizes {
@@ -38,7 +46,8 @@ export class LateSizes {
    */
   constructor(
     private readonly clock: Timers,
-    private readonly allParked: () => Iterable<FuseRequest>,
+    private readonly notifier: Pick<QueueNotifier, "passInodeLock">,
+    private readonly allParked: () => IteratorObject<FuseRequest>,
     private readonly onTaken: (answer: SizeAnswer) => void,
   ) {}
 
@@ -66,6 +75,29 @@ export class LateSizes {
     }
   }
 
+  /**
+   * Resolves when the threads have applied the contested answers about these files, or after
+   * LATE_MS. Returns null if there are no such answers.
+   */
+  untilApplied(files: readonly number[]): Promise<unknown> | null {
+    const answers = [...this.contested].filter(({ ino }) => files.includes(ino));
+    if (answers.length === 0) return null;
+    return Promise.all(answers.map((answer) => answer.applied ??= this.#passInodeLock(answer.ino)));
+  }
+
+  /** The thread of a SETATTR or a LINK holds the inode's lock until it has applied our answer. */
+  async #passInodeLock(ino: number): Promise<void> {
+    let hasPassed = false;
+    // Do not wait while a parked request holds the lock, since it may be waiting for our caller.
+    const isOver = () => hasPassed || this.allParked().some((req) => holdsInodeLock(req, ino));
+    if (isOver()) return;
+    // Ignore a failure here, because the notifier has already ended the mount.
+    const passed = this.notifier.passInodeLock(ino).catch(() => {}).then(() => hasPassed = true);
+    for (let waited = 0; waited < LATE_MS && !isOver(); waited += POLL_MS) {
+      await waitAtMost(this.clock, POLL_MS, passed);
+    }
+  }
+
   async #contest(answer: SizeAnswer): Promise<void> {
     const { clock } = this;
     // One entry for a file and a size is enough, and the newest one lasts longest.
@@ -86,7 +118,7 @@ export class LateSizes {
    * the call.
    */
   #isInCall({ ino, thread, unique }: SizeAnswer): boolean {
-    return Iterator.from(this.allParked()).some((req) =>
+    return this.allParked().some((req) =>
       req.unique === unique || (req.pid === thread && req.opcode === GETXATTR && req.ino === ino)
     );
   }

@@ -4,7 +4,7 @@
  * mount nor reads a block for them.
  */
 
-import { DIRENT_FIRST_POS } from "../../format/constants.ts";
+import { DIRENT_FIRST_POS, DT_DIR } from "../../format/constants.ts";
 import { O_NOATIME } from "../../format/linux.ts";
 import type { Op } from "../engine/op.ts";
 import { dtOf } from "../ops/entries.ts";
@@ -26,6 +26,7 @@ interface Listed {
   /** The offset of the entry's fuse_entry_out in the reply. */
   readonly at: number;
   readonly nameLength: number;
+  readonly isDirectory: boolean;
 }
 
 export function listingHandlers(context: ServeContext, known: KnownNames, table: HandlerTable) {
@@ -65,7 +66,9 @@ function readdirHandler(context: ServeContext, known: KnownNames, listings: List
         if (previous >= 0) abi.setDirentNext(view, previous, pos);
         if (pos >= end && pos >= DIRENT_FIRST_POS) return false;
         if (at + lead + abi.align8(abi.DIRENT + nameLength) > room) return false;
-        if (leasing && pos >= DIRENT_FIRST_POS) listed.push({ ino, at, nameLength });
+        if (leasing && pos >= DIRENT_FIRST_POS) {
+          listed.push({ ino, at, nameLength, isDirectory: type === DT_DIR });
+        }
         previous = at += lead;
         at += abi.putDirent(view, bytes, at, ino, pos + 1, dtOf(type), names, off, nameLength);
         return true;
@@ -89,7 +92,7 @@ function addInodes(
   req: FuseRequest,
   listed: readonly Listed[],
 ): void {
-  const { fs, leases, kernel } = context;
+  const { fs, leases } = context;
   const given = listed.filter(({ ino, at, nameLength }) => {
     if (isHiddenName(req.ino, req.out.bytes, at + abi.ENTRY_OUT + abi.DIRENT, nameLength)) {
       return false;
@@ -107,11 +110,11 @@ function addInodes(
   // processes the reply, it may wait for another thread's LOOKUP of a listed name, and that LOOKUP
   // needs the directory's lock.
   leases.grant(req.pid, fs.locks.inode(req.ino));
-  for (const { ino, at, nameLength } of given) {
+  for (const { ino, at, nameLength, isDirectory } of given) {
     fs.refs.addLookup(ino);
     leases.grant(req.pid, fs.locks.inode(ino));
     const name = at + abi.ENTRY_OUT + abi.DIRENT;
-    if (!kernel.prunes) known.set(req.ino, req.out.bytes.subarray(name, name + nameLength), ino);
+    known.set(req.ino, req.out.bytes.subarray(name, name + nameLength), ino, isDirectory);
   }
   req.undo = () => given.forEach(({ ino }) => fs.refs.forget(ino, 1));
 }

@@ -2,13 +2,25 @@
 
 import { EEXIST, ENOENT } from "../../format/errno.ts";
 import type { Inode } from "../../format/items.ts";
+import { waitAtMost } from "../io/env.ts";
 import { assert, FsError } from "../io/errors.ts";
 import type { Op } from "../engine/op.ts";
 import { isDir, isReg, readInode } from "../ops/inode.ts";
-import { create, link, lookup, readlink, rmdir, symlink, tmpfile, unlink } from "../ops/names.ts";
+import {
+  create,
+  isDot,
+  isDotDot,
+  link,
+  lookup,
+  readlink,
+  rmdir,
+  symlink,
+  tmpfile,
+  unlink,
+} from "../ops/names.ts";
 import { rename } from "../ops/rename.ts";
 import * as abi from "./abi.ts";
-import type { KnownNames } from "./known_names.ts";
+import type { KnownName, KnownNames } from "./known_names.ts";
 import { LEASE_MS } from "./name_leases.ts";
 import { lookupToOpen } from "./open_existing.ts";
 import type { FuseRequest } from "./request.ts";
@@ -20,13 +32,15 @@ import { decodeRdev, O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { handleFor, isWriter } from "./writer_opens.ts";
 
 const O_EXCL = 0o200;
+/** The longest wait for the kernel to drop a name. Our caller may hold the lock that this needs. */
+const MAX_DROP_MS = 1000;
 
 export function nameHandlers(context: ServeContext, known: KnownNames, table: HandlerTable): void {
-  const { fs, times, kernel, leases } = context;
+  const { fs, times } = context;
 
   /** Records that the answer maps the name to `ino` (known_names.ts), and returns `ino`. */
   const named = (dir: number, name: Uint8Array, ino: number): number => {
-    if (!kernel.prunes) known.set(dir, name, ino);
+    known.set(dir, name, ino);
     return ino;
   };
 
@@ -44,7 +58,8 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
     make: (op: Op) => number,
   ): Answer =>
     run(fs, req, (op) => {
-      const ino = named(dir, name, make(op));
+      const ino = make(op);
+      known.set(dir, name, ino, req.opcode === abi.MKDIR);
       req.undo = () => fs.refs.forget(ino, 1);
       if (req.opcode === abi.LINK) return putLateEntry(context, req, ino, resultOf(op));
       return putKnownEntry(context, req.out.view, 0, ino, resultOf(op));
@@ -75,20 +90,7 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
       return at + abi.putOpen(v, at, handle, context.cache.opened(ino, inode, flags));
     });
 
-  table[abi.LOOKUP] = (req) => {
-    const dir = req.ino, name = req.name(0);
-    leases.returned(req.pid);
-    return run(fs, req, (op) => {
-      const ino = named(dir, name, lookup(op, fs, dir, name));
-      if (ino === 0) return -ENOENT;
-      req.undo = () => fs.refs.forget(ino, 1);
-      const inode = resultOf(op), lock = fs.locks.inode(ino);
-      if (!isDir(inode.mode)) context.listers.lookedUpFile(req.pid);
-      const leased = leases.available(req.pid, lock) && leases.suits(ino, inode);
-      if (leased) leases.grant(req.pid, lock);
-      return putKnownEntry(context, req.out.view, 0, ino, inode, leased ? LEASE_MS : 0);
-    });
-  };
+  table[abi.LOOKUP] = (req) => lookUpName(context, known, req, req.name(0));
   table[abi.MKNOD] = (req) => {
     const dir = req.ino, mode = req.u32(0), rdev = decodeRdev(req.u32(4));
     req.umask = req.u32(8);
@@ -150,7 +152,7 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
     const name = req.name(names), newName = req.name(names + name.length + 1);
     return done(req, (op) => {
       rename(op, fs, dir, name, newDir, newName, flags);
-      if (!kernel.prunes) known.moved(dir, name, newDir, newName);
+      known.moved(dir, name, newDir, newName);
     });
   };
   table[abi.RENAME] = (req) => renamed(req, 0, 8);
@@ -164,6 +166,46 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
       return target.length;
     });
   };
+}
+
+/**
+ * Answers a LOOKUP. If another mount has moved a directory, the kernel must take its cached entry
+ * out of the old parent. It does not wait for that parent's lock: it fails with ESTALE, and repeats
+ * the lookup once. So before we answer a second lookup of the new name, we have the kernel drop the
+ * old name, for which it does wait. If the first lookup has succeeded, the old name is already gone.
+ */
+function lookUpName(
+  context: ServeContext,
+  known: KnownNames,
+  req: FuseRequest,
+  name: Uint8Array,
+): Answer {
+  const { fs, leases, notifier } = context, dir = req.ino;
+  leases.returned(req.pid);
+  const found = run(fs, req, (op): number | KnownName[] => {
+    const ino = lookup(op, fs, dir, name), isDirectory = ino !== 0 && isDir(resultOf(op).mode);
+    const oldNames = isDirectory ? known.takeOthers(dir, name, ino) : [];
+    if (oldNames.length > 0) {
+      fs.refs.forget(ino, 1);
+      return oldNames;
+    }
+    if (!isDot(name) && !isDotDot(name)) known.set(dir, name, ino, isDirectory);
+    if (ino === 0) return -ENOENT;
+    req.undo = () => fs.refs.forget(ino, 1);
+    const inode = resultOf(op), lock = fs.locks.inode(ino);
+    if (!isDirectory) context.listers.lookedUpFile(req.pid);
+    const leased = leases.available(req.pid, lock) && leases.suits(ino, inode);
+    if (leased) leases.grant(req.pid, lock);
+    return putKnownEntry(context, req.out.view, 0, ino, inode, leased ? LEASE_MS : 0);
+  });
+  if (typeof found === "number") return found;
+  return Promise.resolve(found).then(async (result) => {
+    if (typeof result === "number") return result;
+    // Ignore a failure, because the notifier has already ended the mount.
+    const dropped = Promise.allSettled(result.map((old) => notifier.dropName(old.dir, old.name)));
+    await waitAtMost(fs.clock, MAX_DROP_MS, dropped);
+    return await lookUpName(context, known, req, name);
+  });
 }
 
 /**

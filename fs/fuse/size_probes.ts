@@ -4,12 +4,17 @@
  * statx(2) on a name in `.scoutfs/size` that leads to the file, and thereby also reads the size
  * that the kernel has then.
  *
+ * A lookup does not help while programs append to the file without a pause, because each append
+ * brings back the size at which it began. The thread then calls utimensat(2) on such a name, which
+ * takes its turn among the appends. We change nothing for that call, and answer with the true size.
+ *
  * Invariant: a name is random and leads to its file once, so it gives nobody else access.
  */
 
 import { ENOENT } from "../../format/errno.ts";
 import { LOCK_READ } from "../../format/wire.ts";
 import { waitAtMost } from "../io/env.ts";
+import type { Time } from "../ops/attr.ts";
 import { findInode } from "../ops/inode.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Answer } from "./session.ts";
@@ -30,6 +35,8 @@ export interface SizeReader {
    * Looks `name` up in `.scoutfs/size`, and returns the kernel's size of what it finds, or null.
    */
   sizeAt(name: string): Promise<number | null>;
+  /** Sets the access time of `name` in `.scoutfs/size`. Resolves even if the call fails. */
+  touch(name: string, atime: Time): Promise<void>;
 }
 
 interface Probe {
@@ -40,6 +47,8 @@ interface Probe {
 
 export class SizeProbes {
   readonly #probes = new Map<string, Probe>();
+  /** The running calls of `setBetweenWrites`, by inode. Its random time identifies each SETATTR. */
+  readonly #touches = new Map<number, { atime: Time; done: Promise<void> }>();
   readonly #warnings = new Set<string>();
 
   constructor(private readonly context: BlocksContext, private readonly kernel: SizeReader) {}
@@ -49,7 +58,7 @@ export class SizeProbes {
    * promise for the size that the kernel then reports. Returns null if the lookup did not reach us.
    */
   async start(ino: number): Promise<{ size: Promise<number | null> } | null> {
-    const { random, clock } = this.context.fs, name = `${random.u64()}-${random.u64()}`;
+    const { clock } = this.context.fs, name = this.#newName();
     const arrival = Promise.withResolvers<void>();
     let answer = null as Answer | null;
     this.#probes.set(name, {
@@ -63,11 +72,8 @@ export class SizeProbes {
     let hasEnded = false;
     void size.then(async () => {
       hasEnded = true;
-      this.#probes.delete(name);
       arrival.resolve();
-      // Look the name up a second time, which fails and so makes the kernel drop it. The cached
-      // name would keep a removed file from being deleted.
-      if (answer !== null) await this.kernel.sizeAt(name);
+      await this.#forget(name);
     });
     for (let waited = 0; answer === null && !hasEnded && waited < ARRIVAL_MS; waited += STEP_MS) {
       await waitAtMost(clock, STEP_MS, arrival.promise);
@@ -78,6 +84,43 @@ export class SizeProbes {
     }
     await Promise.allSettled([answer]);
     return { size };
+  }
+
+  /**
+   * Makes the kernel set the file's size while it holds the inode's lock, so that no write is under
+   * way. This can take as long as a write waits for offline data or for space.
+   */
+  setBetweenWrites(ino: number): Promise<void> {
+    const running = this.#touches.get(ino);
+    if (running !== undefined) return running.done;
+    const { random } = this.context.fs, name = this.#newName();
+    const atime = { sec: Number(random.u64() >> 33n), nsec: Number(random.u64() % 10n ** 9n) };
+    this.#probes.set(name, { ino, arrived: () => {} });
+    const done = this.kernel.touch(name, atime).then(async () => {
+      this.#touches.delete(ino);
+      await this.#forget(name);
+    });
+    this.#touches.set(ino, { atime, done });
+    return done;
+  }
+
+  /** Whether a SETATTR with this access time comes from `setBetweenWrites`. */
+  isOwnTouch(ino: number, { sec, nsec }: Time): boolean {
+    const own = this.#touches.get(ino)?.atime;
+    return own?.sec === sec && own.nsec === nsec;
+  }
+
+  #newName(): string {
+    const { random } = this.context.fs;
+    return `${random.u64()}-${random.u64()}`;
+  }
+
+  /**
+   * If the name was used, looks it up a second time, which fails and so makes the kernel drop it.
+   * The cached name would keep a removed file from being deleted.
+   */
+  async #forget(name: string): Promise<void> {
+    if (!this.#probes.delete(name)) await this.kernel.sizeAt(name);
   }
 
   /** Answers the LOOKUP of `name` in the directory. */

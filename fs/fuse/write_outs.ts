@@ -76,8 +76,9 @@ const mayBeBackground = (req: FuseRequest): boolean =>
   req.opcode === abi.READ || isWriteOut(req) ||
   (req.opcode === abi.WRITE && (req.u32(32) & O_DIRECT) !== 0);
 
-const holdsInodeLock = (req: FuseRequest, ino: number): boolean =>
-  req.node === ino && !req.stopsWriteOuts &&
+/** Whether the caller of this parked request holds the kernel's lock of the inode. */
+export const holdsInodeLock = (req: FuseRequest, ino: number): boolean =>
+  req.node === ino &&
   (req.opcode === abi.WRITE ? !isWriteOut(req) : UNDER_INODE_LOCK.includes(req.opcode));
 
 export class WriteOuts {
@@ -150,7 +151,8 @@ export class WriteOuts {
     let isOver = false;
     // Do not wait if a parked request holds the lock. That request may be waiting for our caller,
     // and it proves that no other call is holding write-outs back.
-    const isClear = () => isOver || allParked().some((req) => holdsInodeLock(req, ino));
+    const isClear = () =>
+      isOver || allParked().some((req) => holdsInodeLock(req, ino) && !req.stopsWriteOuts);
     if (isClear()) return;
     const isStopped = () => allParked().some((req) => req.node === ino && req.stopsWriteOuts);
     // Start a new wait after any earlier one has ended. The earlier one may have passed the lock

@@ -90,7 +90,11 @@ export function sleep(timers: Timers, ms: number): Promise<void> {
 }
 
 /** Waits until `work` settles or `ms` have passed, whichever comes first. */
-export async function waitAtMost(timers: Timers, ms: number, work: Promise<void>): Promise<void> {
+export async function waitAtMost(
+  timers: Timers,
+  ms: number,
+  work: Promise<unknown>,
+): Promise<void> {
   let timer: TimerId = 0;
   const late = new Promise<void>((resolve) => timer = timers.setTimer(ms, resolve));
   await Promise.race([work, late]).finally(() => timers.clearTimer(timer));

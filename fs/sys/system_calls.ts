@@ -52,6 +52,8 @@ export type CallArgument = number | string | Uint8Array;
  */
 export type SystemCalls = (name: CallName, args: readonly CallArgument[]) => Promise<number>;
 
+export const numberOf = (name: CallName): number => NUMBERS[name][PROCESSOR];
+
 /**
  * Fills `words` with the call's number and its six arguments. Returns a value that the caller must
  * keep referenced during the call, so that the arguments' buffers are not garbage collected.
@@ -62,7 +64,7 @@ export function encodeCall(
   args: readonly CallArgument[],
 ): unknown {
   const held = args.map((arg) => typeof arg === "string" ? cString(arg) : arg);
-  words.fill(0n)[0] = BigInt(NUMBERS[name][PROCESSOR]);
+  words.fill(0n)[0] = BigInt(numberOf(name));
   held.forEach((arg, i) => words[1 + i] = typeof arg === "number" ? BigInt(arg) : addressOf(arg));
   return held;
 }

@@ -4,6 +4,7 @@ import ctypes
 import mmap
 import os
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -222,6 +223,36 @@ def a_working_directory_follows_moves():
         os.fsync(os.open(a, os.O_RDONLY))
         eventually(lambda: Path.cwd() == b / place)
     assert os.listdir("..") == ["up"]
+
+
+def directories_move_out_of_a_busy_parent():
+    """The kernel only tries the old parent's lock, which each call that creates a file holds."""
+    jobs, over = [f"job{nr}" for nr in range(8)], threading.Event()
+    (a / "done").mkdir()
+    for job in *jobs, "used":
+        (a / "new" / job).mkdir(parents=True)
+        (a / "new" / job / "f").write_text(job)
+        (b / "new" / job / "f").stat()
+    os.chdir(b / "new/used")
+
+    def create():
+        while not over.is_set():
+            (b / "new" / f"{threading.get_ident()}.{time.monotonic_ns()}").touch()
+
+    def move():
+        try:
+            for job in jobs:
+                (a / "new" / job).rename(a / "done" / job)
+                assert (b / "done" / job / "f").read_text() == job
+            (a / "new/used").rename(a / "done/used")
+            os.fsync(os.open(a, os.O_RDONLY))
+            time.sleep(2)  # The mount's first attempt to tell the kernel.
+        finally:
+            over.set()
+
+    together(move, create, create, create)
+    eventually(lambda: os.stat("..").st_ino == (a / "done").stat().st_ino)
+    assert Path.cwd() == b / "done/used"
 
 
 def a_directory_in_use_is_renamed():

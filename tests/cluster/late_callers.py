@@ -4,13 +4,14 @@ Meanwhile a program on B changes the file. A and B are one directory on two host
 """
 
 import fcntl
+import mmap
 import os
 import subprocess
 import sys
 import time
 from pathlib import Path
 
-from file_calls import cached_size
+from file_calls import PAGE, cached_size
 
 ROUNDS = 2
 GROUP = Path("/sys/fs/cgroup/late")
@@ -46,6 +47,24 @@ def race(late_call, name, has_happened):
     assert os.waitpid(pid, 0)[1] == 0, f"the size of {name} is outdated under a lock"
 
 
+def store_beyond_the_late_size(call, name, has_happened):
+    """The late thread must not discard what another program on its host stores into the new part."""
+    (there / name).write_bytes(b"x" * 100)
+    pid = os.fork()
+    if pid == 0:
+        move(0, GROUP)
+        after_open(call)(here / name)
+        os._exit(0)
+    while not has_happened(there / name):
+        time.sleep(0.002)
+    os.truncate(there / name, 2 * PAGE)
+    with open(here / name, "r+b") as f, mmap.mmap(f.fileno(), PAGE, offset=PAGE) as mapping:
+        mapping[:] = b"s" * PAGE
+        os.waitpid(pid, 0)
+        mapping.flush()
+    assert (there / name).read_bytes()[PAGE:] == b"s" * PAGE, f"the stores to {name} are lost"
+
+
 def after_open(call):
     def late_call(path):
         fd = os.open(path, os.O_RDWR)
@@ -67,7 +86,8 @@ subprocess.run(["mount", "-t", "cgroup2", "none", GROUP.parent], check=True)
 (GROUP.parent / "cgroup.subtree_control").write_text("+cpu")
 GROUP.mkdir()
 (GROUP / "cpu.max").write_text("10000 250000")
-busy = subprocess.Popen(["sh", "-c", "while :; do :; done"])
+busy = subprocess.Popen(
+    ["sh", "-c", "while :; do :; done"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 try:
     move(busy.pid, GROUP)
     for i in range(ROUNDS):
@@ -76,5 +96,7 @@ try:
             with open(there / f"{name}{i}", "wb", buffering=0) as f:
                 f.write(b"x" * 100)
                 race(after_open(call), f"{name}{i}", has_happened)
+            if name != "O_TRUNC":
+                store_beyond_the_late_size(call, f"mapped-{name}{i}", has_happened)
 finally:
     busy.kill()

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from file_calls import KEEP_SIZE, PAGE, PUNCH_HOLE, cached_size, fallocate, load, mapped, sent, spliced
@@ -326,6 +326,23 @@ def appends_of_two_nodes_leave_no_zeros():
             data = os.pread(reader, MIB, at)
             assert 0 not in data, f"zeros at {at + data.index(0)}"
             at += len(data)
+
+
+def a_log_that_another_node_empties_has_no_zeros():
+    """Each append brings back the size at which it began, and one is always under way."""
+    for flags in (os.O_WRONLY, os.O_RDWR) * 4:
+        (a / "log").write_bytes(b"o" * 8 * MIB)
+        os.utime(a / "log", (2 ** 32, 0))
+        log = os.open(a / "log", flags | os.O_APPEND)
+        with ExitStack() as writers:
+            for _ in range(4):
+                writers.enter_context(repeated(lambda: os.write(log, b"n")))
+            until(lambda: cached_size(log) > 8 * MIB + 100, "the first appends")
+            os.truncate(b / "log", 0)
+            reader = os.open(a / "log", os.O_RDONLY | os.O_NOATIME)
+            assert cached_size(reader) < MIB, flags
+            assert 0 not in os.pread(reader, MIB, 0), flags
+        assert os.stat(b / "log").st_atime == 2 ** 32
 
 
 def a_failed_write_finds_the_true_size():

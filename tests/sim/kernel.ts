@@ -698,8 +698,13 @@ export class Kernel implements KernelNotifier, QueueNotifier, Refresher {
     return size;
   }
 
+  /** Only an append with O_APPEND leads to this, and the simulated processes make none. */
+  touch(): Promise<void> {
+    throw new Error("an append has begun beyond the end");
+  }
+
   /** The simulated processes move no directories. */
-  lookUp(): Promise<void> {
+  lookUp(): Promise<boolean> {
     throw new Error("a directory has moved");
   }
 
