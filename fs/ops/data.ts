@@ -178,6 +178,8 @@ function readOnce(op: Op, fs: Fs, rq: ReadRequest, parts: ReadParts): number | O
   parts.clear();
   const bytes = Math.min(length, h.inode.size - offset);
   if (bytes <= 0) return 0;
+  // The kernel caches all of this file from now on. Keeping it here too would only use up memory.
+  if (rq.fillMode !== undefined && bytes === h.inode.size) fs.dataCache.begin("once");
   readBlocks(op, fs, h, first, Math.ceil((offset + bytes) / SM_SIZE), parts);
   const skip = offset - first * SM_SIZE;
   if (skip !== 0 || parts.length !== bytes) parts.trim(skip, bytes);

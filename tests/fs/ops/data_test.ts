@@ -13,7 +13,7 @@ import {
 } from "../../../format/constants.ts";
 import { EFBIG, EINTR, EISDIR, ENODATA, ENOSPC, EOPNOTSUPP, EPERM } from "../../../format/errno.ts";
 import { Inode } from "../../../format/items.ts";
-import { LOCK_WRITE } from "../../../format/wire.ts";
+import { LOCK_READ, LOCK_WRITE } from "../../../format/wire.ts";
 import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { errnoOf } from "../../../fs/io/errors.ts";
 import { gatherUpdate, getInode, writeInode } from "../../../fs/ops/inode.ts";
@@ -688,4 +688,24 @@ Deno.test("a write-out ends at the end of the file, whatever size the kernel bel
   assert.equal(firstDifference(await get(m, ino, 0, pages.length), pages.fill(0, 100)), -1);
   await m.unmount();
   checkData(m.cluster);
+});
+
+Deno.test("small files that the kernel caches whole share a little of the data cache", async () => {
+  const writer = await newLocalFs(), length = 2 * SM_SIZE, inos: number[] = [];
+  for (let i = 0; i < 400; i++) {
+    inos.push(await newFile(writer, `${i}`));
+    await put(writer, inos[i], 0, new Uint8Array(length).fill(i));
+  }
+  await writer.sync();
+  const blocksCachedAfter = async (how: { fillMode?: () => number }) => {
+    const m = await LocalFs.mount(writer.cluster);
+    for (const [i, ino] of inos.entries()) {
+      const found = await readBytes(m.fs, { ino, offset: 0, length, caller, id: nextId++, ...how });
+      assert.equal(firstDifference(found, new Uint8Array(length).fill(i)), -1);
+    }
+    return m.fs.dataCache.blocks;
+  };
+  assert.equal(await blocksCachedAfter({}), 800);
+  // The memory for reading ahead remains, which is about 128 blocks.
+  assert.ok(await blocksCachedAfter({ fillMode: () => LOCK_READ }) < 200);
 });
