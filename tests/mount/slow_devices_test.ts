@@ -26,6 +26,11 @@ const SLOW = `
   attach META meta; attach DATA data
   OPTIONS=metadev_path=$META,quorum_slot_nr=0
   in_flight() { awk -v kind=$2 '{ print kind == "reads" ? $1 : $2 }' /sys/block/\${1#/dev/}/inflight; }
+  # Gives a file an offline tail. No kernel caches such a file, so its reads go through our cache.
+  bypass_kernel() {
+    truncate -s +1M "$1"; echo tail >>"$1"
+    scoutfs release "$1" -V $(scoutfs stat -s data_version "$1") -o $(($(stat -c %s "$1") & -4096)) -l 4K
+  }
 `;
 
 function slowTest(name: string, script: string): void {
@@ -57,9 +62,9 @@ for (const method of ["auto", "aio", "threads"]) {
     `io_method=${method}: silent devices hold up only who needs them`,
     `
     up io_method=${method}
-    seq 1000000 >whole; cp whole "$MNT/cold"; echo hot >"$MNT/hot"; mkdir "$MNT/dir"; sync "$MNT/hot"
-    # Open for writing too, it is read from our cache and not from the kernel's.
-    hot() { cat <>"$MNT/hot"; }
+    seq 1000000 >whole; cp whole "$MNT/cold"; echo hot >"$MNT/hot"; mkdir "$MNT/dir"
+    bypass_kernel "$MNT/hot"; sync "$MNT/hot"
+    hot() { head -c 4 "$MNT/hot"; }
     is "$(hot)" hot
     freeze $data_disk
     cmp whole "$MNT/cold" & reader=$!
@@ -211,14 +216,14 @@ for (
     `scoutfs umount learns of a write that failed after its reply from ${by}`,
     `
     up cache_size=128M; mkdir mnt/dir sub
-    echo old >mnt/f; head -c 128M /dev/zero >mnt/large; sync mnt
+    echo old >mnt/f; head -c 128M /dev/zero >mnt/large; bypass_kernel mnt/large; sync mnt
     exec {f}>>mnt/f; touch mnt/f
     # The append is answered during a commit. Its block leaves the cache and cannot be read again.
     freeze $meta_disk; sync mnt/dir & syncer=$!
     eventually '[ $(in_flight $META writes) -gt 0 ]'
     echo new >&$f; exec {f}>&-
-    # With O_RDWR: what the kernel caches, or is read with O_DIRECT, evicts nothing.
-    for _ in 1 2 3; do dd of=/dev/null bs=1M status=none <>mnt/large; done
+    # Reads that the kernel caches, and those with O_DIRECT, would evict nothing.
+    for _ in 1 2 3; do dd if=mnt/large of=/dev/null bs=1M count=128 status=none; done
     kill -9 $data_disk; kill -CONT $meta_disk; wait $syncer
     eventually "logged 'failed after it was answered'"
     (${before}; fails 1 'unmounted, but .*${said}' scoutfs umount $MNT)
