@@ -1,8 +1,15 @@
 /** `rehearse` and `report` on a real mount, and the page in Chromium. */
 
 import { adminTest } from "../../../helpers/admin.ts";
+import { testUnless } from "../../../helpers/needs.ts";
 
 const path = (relative: string) => new URL(relative, import.meta.url).pathname;
+
+/** Debian's Chromium refuses to start on User-Mode Linux 5.10, which lists no features. */
+const hasBrowser = /^(flags|Features)\b/m.test(Deno.readTextFileSync("/proc/cpuinfo"));
+if (!hasBrowser) {
+  testUnless("/proc/cpuinfo lists no features", "the report opens in Chromium", () => {});
+}
 
 adminTest(
   "a rehearsal finds a damaged copy, and status and the report show it",
@@ -30,7 +37,7 @@ adminTest(
   mkdir small; mount -t tmpfs -o size=1m small small; echo old >small/r.html
   refused '^error: small/r.html: No space left' archive report -o small/r.html
   is "$(ls -A small) $(<small/r.html)" 'r.html old'
-  $DENO run -A --no-check '${path("check_page.ts")}' report.html $MNT
+  if ${hasBrowser}; then $DENO run -A --no-check '${path("check_page.ts")}' report.html $MNT; fi
   down
 `,
   { seconds: 400 },
