@@ -17,6 +17,10 @@ KINDS, WIDE, STORM = 4, 1, 0
 STEPS_PER_ROUND = 96
 # Every second page of the wide file makes more requests than the kernel sends to a mount at once.
 WIDE_PAGES = 1400
+# A storm's cold file has so many pages that a read of a random one mostly waits for the device.
+COLD_PAGES = 64
+# One node creates all busy files of a storm, so that they share a cluster lock.
+STORM_CREATOR = 0
 
 ACTIONS = {
     "read": 10, "write": 8, "copy": 5, "recall_into_mapping": 1, "sweep": 0.5, "resize": 2,
@@ -24,7 +28,7 @@ ACTIONS = {
     "touch": 1.5, "release": 1, "locked_turn": 1.5, "poll": 0.5, "burst": 0.5,
 }
 # Page faults of several files meet the loss of their common cluster lock again and again.
-STORM_ACTIONS = {"poll": 8, "burst": 6, "write": 4, "resize": 1}
+STORM_ACTIONS = {"poll": 8, "burst": 6, "skim": 5, "write": 3, "resize": 1}
 STORM_WRITES = {"pwrite": 3, "store": 2}
 READS = {"pread": 2, "aio": 1, "io_uring": 0.5, "load": 4, "sendfile": 1, "seek": 2}
 WRITES = {"pwrite": 2, "aio": 1, "io_uring": 0.5, "store": 4, "punch": 1}
@@ -78,16 +82,22 @@ class Plan:
         self.files = [*self.changing, self.archived]
         # These files are released between the rounds, with whatever is open and mapped of them.
         self.released = [self.archived] + [file for file in self.changing if rng.random() < 0.5]
-        self.wide = None
+        self.wide, self.cold = None, None
         if seed % KINDS == WIDE:
-            self.wide = File(len(self.files), rng, WIDE_PAGES * PAGE_SLOTS, WIDE_PAGES * PAGE_SLOTS)
+            self.wide = self.add_file(rng, WIDE_PAGES)
             self.wide.filled, self.wide.writers = range(0), [NODES] * ROUNDS
-            self.files.append(self.wide)
+        if seed % KINDS == STORM:
+            self.cold = self.add_file(rng, COLD_PAGES)
+            self.cold.creator = STORM_CREATOR
+
+    def add_file(self, rng, pages):
+        self.files.append(File(len(self.files), rng, pages * PAGE_SLOTS, pages * PAGE_SLOTS))
+        return self.files[-1]
 
     def make_storm(self, rng):
-        self.workers, self.most_handles, self.direct_share = 8, 16, 0.5
+        self.workers, self.most_handles, self.direct_share = 12, 16, 0.5
         self.actions, self.reads, self.writes = STORM_ACTIONS, {"load": 1}, STORM_WRITES
         self.changing = [changing_file(n, rng, [1, 2]) for n in range(2)]
         for file in self.changing:
-            file.fixed, file.creator, file.writers = file.fixed or file.size, 0, [NODES] * ROUNDS
-            file.filled = range(file.size)
+            file.fixed, file.filled = file.fixed or file.size, range(file.size)
+            file.creator, file.writers = STORM_CREATOR, [NODES] * ROUNDS

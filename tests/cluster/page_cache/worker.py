@@ -16,8 +16,10 @@ from plan import NODES, PAGE_SLOTS
 from size_calls import SizeCalls
 
 MS_ASYNC, MS_SYNC = 1, 4
-POLLS, POLL_PAUSE_SECONDS = 25, 0.001
-BURST_WRITES = 6
+# A poll lasts long enough to see a write that the other node makes after taking the lock.
+POLLS, POLL_PAUSE_SECONDS = 100, 0.001
+BURST_WRITES, BURST_PAUSE_SECONDS = 6, 0.01
+SKIM_READS = 6
 # These steps close no descriptor.
 LOCKED_ACTIONS = ["read", "write", "write", "copy", "resize"]
 
@@ -109,13 +111,22 @@ class Worker:
             time.sleep(self.rng.random() * POLL_PAUSE_SECONDS)
 
     def burst(self):
-        """Writes without a pause, so that a write also arrives while the node is losing its lock."""
+        """Writes at short intervals, so that a write also arrives while the node is losing its lock."""
         file, node = self.writable()
         if file.fixed == 0:
             return
         to = self.data.destination(file, node)
         for _ in range(BURST_WRITES):
             self.data.write_by("pwrite", to, self.slots(file.fixed))
+            time.sleep(self.rng.random() * BURST_PAUSE_SECONDS)
+
+    def skim(self):
+        """Reads from the slow device, so that a node which is losing its lock must wait for a user."""
+        file = self.plan.cold
+        source = self.handles.open(file, self.node(), os.O_RDONLY | os.O_DIRECT)
+        for slot in self.rng.sample(range(file.fixed), SKIM_READS):
+            self.data.read_by("pread", source, range(slot, slot + 1))
+        self.handles.close(source)
 
     def write(self):
         file, node = self.writable()
