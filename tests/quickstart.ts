@@ -11,10 +11,17 @@ const SCOUTFS = new URL("../scoutfs.ts", import.meta.url).pathname;
 const PORT = 26000 + (Deno.pid % 1000);
 const REPORT = "worth keeping";
 const DEVICE_MIB = 256, FILE_MIB = 8;
+/** The signals that interrupt the quick start, with their numbers. */
+const INTERRUPTS = new Map<Deno.Signal, number>([["SIGHUP", 1], ["SIGINT", 2], ["SIGTERM", 15]]);
 
 function fail(message: string): never {
   console.error(`quick start: ${message}`);
   Deno.exit(1);
+}
+
+function interrupt(name: Deno.Signal): void {
+  Deno.exitCode = 128 + INTERRUPTS.get(name)!;
+  interruption.abort(new Error(`interrupted by ${name}`));
 }
 
 /** Runs a program and returns what it printed. Ctrl-C lets it finish, so that no mount is half made. */
@@ -26,6 +33,9 @@ async function run(
   interruption.signal.throwIfAborted();
   console.log(`$ ${shown.trimEnd()}`);
   const done = await new Deno.Command("setsid", { args: [command, ...args], cwd: dir }).output();
+  // Ctrl-C still reaches a program that has not called setsid yet. Its end can be reported before
+  // this process hears of the signal.
+  if (done.signal !== null && INTERRUPTS.has(done.signal)) interrupt(done.signal);
   const out = new TextDecoder().decode(done.stdout);
   if (!done.success) {
     throw new Error(`${shown}: ${new TextDecoder().decode(done.stderr).trim()}`);
@@ -45,12 +55,7 @@ interface Entry {
 if (Deno.uid() !== 0) fail("mounting needs root");
 ensurePackages(MOUNT_PACKAGES);
 const interruption = new AbortController();
-for (const [name, nr] of [["SIGHUP", 1], ["SIGINT", 2], ["SIGTERM", 15]] as const) {
-  Deno.addSignalListener(name, () => {
-    Deno.exitCode = 128 + nr;
-    interruption.abort(new Error(`interrupted by ${name}`));
-  });
-}
+for (const name of INTERRUPTS.keys()) Deno.addSignalListener(name, () => interrupt(name));
 const start = performance.now();
 const dir = Deno.realPathSync(Deno.makeTempDirSync({ prefix: "scoutfs-quickstart-" }));
 const mnt = `${dir}/mnt`;
