@@ -4,15 +4,20 @@
  */
 
 import { adminTest } from "../helpers/admin.ts";
-import { isKernelBefore } from "../helpers/kernel_limits.ts";
-import { testUnless } from "../helpers/needs.ts";
+import { isKernelBefore, kernelHasLimit } from "../helpers/kernel_limits.ts";
 
-const NAME = "a new file costs tar at most eight requests, and cp -a six";
+/** Returns the requests for each file, as counted on Linux 5.10, on 6.1 and 6.12, and on 7.3. */
+function mostRequests(): { tar: number; cp: number } {
+  if (kernelHasLimit("flush")) return { tar: 11, cp: 8 };
+  return isKernelBefore("7.3") ? { tar: 9, cp: 7 } : { tar: 8, cp: 6 };
+}
 
-// Both programs cause LOOKUP, CREATE, WRITE, a SETATTR for the times, and RELEASE. tar adds a chown
-// with its GETXATTR, and a chmod. cp adds a SETXATTR for the ACL. The average is rounded down, which
-// allows for the requests about directories. Each file with its header occupies 2 KiB of the archive,
-// so that no file spans two of tar's records and needs a second WRITE.
+const { tar, cp } = mostRequests();
+
+// On 7.3, both programs cause LOOKUP, CREATE, WRITE, a SETATTR for the times, and RELEASE. tar adds
+// a chown with its GETXATTR, and a chmod. cp adds a SETXATTR for the ACL. The average is rounded
+// down, which allows for the requests about directories. Each file with its header occupies 2 KiB of
+// the archive, so that no file spans two of tar's records and needs a second WRITE.
 const SCRIPT = `
   mkdir tree
   for i in $(seq 500); do head -c 1500 /dev/zero >tree/$i; done
@@ -24,10 +29,9 @@ const SCRIPT = `
     ((each <= most)) || { echo "$2 causes $each requests for each file"; return 1; }
   }
   up
-  at_most 8 tar xf tree.tar -C mnt
-  at_most 6 cp -a tree mnt/copy
+  at_most ${tar} tar xf tree.tar -C mnt
+  at_most ${cp} cp -a tree mnt/copy
   down
 `;
 
-if (isKernelBefore("7.3")) testUnless("older kernels send further requests", NAME, () => {});
-else adminTest(NAME, SCRIPT);
+adminTest(`a new file costs tar at most ${tar} requests, and cp -a ${cp}`, SCRIPT);
