@@ -20,6 +20,8 @@ const ENTER = `nsenter "$@" & pid=$!
   trap "kill $! 2>/dev/null || true" EXIT; wait $pid`;
 /** What takes longer hangs. */
 const HANG_SECONDS = 300;
+/** How long to wait for the output of a script that was killed. */
+const KILL_MS = 2000;
 /** What systemd says when it has given up waiting for something. */
 export const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
 
@@ -128,12 +130,17 @@ export class Host {
     const limit = ["timeout", "-sKILL", `${seconds}`];
     const ran = bash(ENTER, ...this.entering(), ...limit, "bash", "-ec", script);
     // A service that the script has started outlives it, and keeps its output open.
-    const { promise: hang, reject } = Promise.withResolvers<never>();
-    const timer = setTimeout(
-      () => reject(new Hang(`no end in ${seconds} s: ${script}`)),
-      1000 * seconds,
+    const { promise: deadline, resolve } = Promise.withResolvers<null>();
+    const timer = setTimeout(() => resolve(null), 1000 * seconds);
+    const output = await Promise.race([ran, deadline]).finally(() => clearTimeout(timer));
+    if (output !== null) return output;
+    // `timeout` is killing the script just now. Its output may tell what it was waiting for.
+    const killed = ran.then(
+      () => script,
+      ({ message }: Error) => message.slice(message.indexOf(script)),
     );
-    return await Promise.race([ran, hang]).finally(() => clearTimeout(timer));
+    const said = await Promise.race([killed, pause(KILL_MS).then(() => script)]);
+    throw new Hang(`no end in ${seconds} s: ${said}`);
   }
 
   succeeds(script: string): Promise<boolean> {

@@ -1,7 +1,7 @@
 /** What the users, the administrator and the faults of a campaign share, and how commands are run. */
 
 import { pause } from "../../../fs/sys/pause.ts";
-import { type Host, type Site, until } from "../site.ts";
+import { Hang, type Host, type Site, until } from "../site.ts";
 import { Configuration } from "./configuration.ts";
 import type { Dice } from "./dice.ts";
 import type { History } from "./history.ts";
@@ -121,8 +121,9 @@ export class World {
       try {
         return await this.administer(dice, script);
       } catch (e) {
-        const said = Deno.inspect(e);
-        if (calm === this.#outages || !/target (nas\d+|cloud)\b/.test(said)) throw e;
+        const namesTarget = /target (nas\d+|cloud)\b/.test(Deno.inspect(e));
+        const hangs = e instanceof Error && e.cause instanceof Hang;
+        if (calm === this.#outages || !namesTarget || hangs) throw e;
         this.history.count("excused: commands that need a target while it failed");
         await this.#outage;
       }
