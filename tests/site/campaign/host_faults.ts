@@ -91,12 +91,15 @@ export const pauseArray: Step = (world, dice) =>
 export const closedPort: Step = async ({ site }, dice) =>
   await closePort(site, dice.pick(await followersOf(site)));
 
-/** No program may notice. */
+/** No program may notice, and systemd must start each agent again. */
 export const killAgents: Step = async (world, dice) => {
+  const mainPid = "systemctl show -P MainPID scoutfs-archive", killed = new Map<Host, string>();
   for (const host of dice.shuffled(world.site.hosts)) {
+    killed.set(host, await host.sh(mainPid));
     await world.run(host, "systemctl kill --signal=KILL scoutfs-archive");
     await pause(dice.below(10_000));
   }
+  for (const [host, pid] of killed) await host.until(`${mainPid} | grep -vxE '0|${pid}'`);
 };
 
 async function endLoad(world: World, dice: Dice, load: Load): Promise<void> {
