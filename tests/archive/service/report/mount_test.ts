@@ -5,10 +5,15 @@ import { testUnless } from "../../../helpers/needs.ts";
 
 const path = (relative: string) => new URL(relative, import.meta.url).pathname;
 
-/** Debian's Chromium refuses to start on User-Mode Linux 5.10, which lists no features. */
+/**
+ * Debian's Chromium refuses to start on User-Mode Linux 5.10, which lists no features. QEMU is no
+ * way out, because the page takes more than a quarter of an hour there.
+ */
 const hasBrowser = /^(flags|Features)\b/m.test(Deno.readTextFileSync("/proc/cpuinfo"));
 if (!hasBrowser) {
-  testUnless("/proc/cpuinfo lists no features", "the report opens in Chromium", () => {});
+  const row =
+    '"Chromium does not start" in docs/filesystem/installing.md#what-was-tested-on-which-kernel';
+  testUnless(`/proc/cpuinfo lists no features, ${row}`, "the report opens in Chromium", () => {});
 }
 
 adminTest(
