@@ -5,10 +5,12 @@
  * Invariant: every bundled package ships with the text of its licence, or the build fails.
  */
 
-import { readdirSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 
 export interface Bundled {
   readonly name: string;
+  /** The package's path below `node_modules`. */
+  readonly folder: string;
   /** An SPDX expression. */
   readonly licence: string;
   /** The name of the file with the licence's text, in the package's folder. */
@@ -17,16 +19,24 @@ export interface Bundled {
 
 const RUNTIME_TEXT = "packaging/deno.LICENSE";
 
+/** A package as it was published, which may be without the text of its licence. */
+type Declared = Omit<Bundled, "file"> & { readonly file: string | undefined };
+
 const packageNames = (modules: string): string[] =>
   readdirSync(modules).flatMap((name) =>
     name.startsWith("@") ? readdirSync(`${modules}/${name}`).map((n) => `${name}/${n}`) : [name]
   ).sort();
 
-function declared(modules: string, name: string): { name: string; licence: string; file?: string } {
-  const { license } = JSON.parse(Deno.readTextFileSync(`${modules}/${name}/package.json`));
-  if (typeof license !== "string") throw new Error(`${name} names no licence`);
-  const file = readdirSync(`${modules}/${name}`).find((n) => /^(licen[cs]e|copying)/i.test(n));
-  return file === undefined ? { name, licence: license } : { name, licence: license, file };
+/** Lists the packages at the path `below` in `modules`, and those in their own `node_modules`. */
+function declaredIn(modules: string, below = ""): Declared[] {
+  return packageNames(`${modules}/${below}`).flatMap((name) => {
+    const folder = below + name, nested = `${folder}/node_modules/`;
+    const { license } = JSON.parse(Deno.readTextFileSync(`${modules}/${folder}/package.json`));
+    if (typeof license !== "string") throw new Error(`${name} names no licence`);
+    const file = readdirSync(`${modules}/${folder}`).find((n) => /^(licen[cs]e|copying)/i.test(n));
+    const others = existsSync(`${modules}/${nested}`) ? declaredIn(modules, nested) : [];
+    return [{ name, folder, licence: license, file }, ...others];
+  });
 }
 
 /**
@@ -35,14 +45,17 @@ function declared(modules: string, name: string): { name: string; licence: strin
  * scope, and thus the same authors.
  */
 export function completeLicences(modules: string): Bundled[] {
-  const all = packageNames(modules).map((name) => declared(modules, name));
-  return all.map(({ name, licence, file }) => {
-    if (file !== undefined) return { name, licence, file };
+  const all = declaredIn(modules);
+  return all.map(({ name, folder, licence, file }) => {
+    if (file !== undefined) return { name, folder, licence, file };
     const scope = `${name.split("/")[0]}/`;
     const sibling = all.find((p) => p.name.startsWith(scope) && p.licence === licence && p.file);
     if (sibling === undefined) throw new Error(`${name} comes without the text of ${licence}`);
-    Deno.copyFileSync(`${modules}/${sibling.name}/${sibling.file}`, `${modules}/${name}/LICENSE`);
-    return { name, licence, file: "LICENSE" };
+    Deno.copyFileSync(
+      `${modules}/${sibling.folder}/${sibling.file}`,
+      `${modules}/${folder}/LICENSE`,
+    );
+    return { name, folder, licence, file: "LICENSE" };
   });
 }
 
@@ -62,11 +75,11 @@ export function debianCopyright(home: string, bundled: readonly Bundled[]): stri
     "Upstream-Name: scoutfs\n",
     stanza("*", "2026 the authors of scoutfs for Deno", "GPL-2+", common("GPL-2")),
     stanza(`${home.slice(1)}/bin/deno`, "the Deno authors", "MIT", `See ${home}/${RUNTIME_TEXT}.`),
-    ...bundled.map(({ name, licence, file }) => {
-      const folder = `${home}/node_modules/${name}`;
+    ...bundled.map(({ name, folder, licence, file }) => {
+      const path = `${home}/node_modules/${folder}`;
       const also = licence === "Apache-2.0" ? `\n ${common(licence)}` : "";
-      const text = `See ${folder}/${file}.${also}`;
-      return stanza(`${folder.slice(1)}/*`, `the authors of ${name}`, licence, text);
+      const text = `See ${path}/${file}.${also}`;
+      return stanza(`${path.slice(1)}/*`, `the authors of ${name}`, licence, text);
     }),
   ].join("\n");
 }

@@ -9,6 +9,7 @@
 
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { layOutPackages, type Lock } from "./package_layout.ts";
 import shipped from "./shipped.json" with { type: "json" };
 
 const PROGRAM = [...shipped.folders, ...shipped.files, "deno.json"];
@@ -58,44 +59,26 @@ function refuseForeign(dir: string): void {
   }
 }
 
-interface Lock {
-  readonly npm: Readonly<Record<string, LockedPackage>>;
-}
-interface LockedPackage {
-  readonly dependencies?: readonly string[];
-  readonly optionalDependencies?: readonly string[];
-}
-
 /** Copies the program's npm packages from the runtime's cache into a `node_modules` folder. */
 function copyPackages(root: string, to: string): void {
   const { dependencies } = JSON.parse(Deno.readTextFileSync(`${root}package.json`)) as {
     dependencies: Record<string, string>;
   };
   const lock = JSON.parse(Deno.readTextFileSync(`${root}deno.lock`)) as Lock;
-  // Fetch the packages that no command has loaded yet. A failure is ignored here, because `add`
-  // reports any package that is missing.
+  // Fetch the packages that no command has loaded yet. A failure is ignored here, because the loop
+  // below reports any package that is missing.
   new Deno.Command(Deno.execPath(), { args: ["install", "--frozen"], cwd: root }).outputSync();
   const { stdout } = new Deno.Command(Deno.execPath(), { args: ["info", "--json"] }).outputSync();
   const { npmCache } = JSON.parse(new TextDecoder().decode(stdout)) as { npmCache: string };
   const caches = [...Deno.readDirSync(npmCache)].map((e) => `${npmCache}/${e.name}`);
-  const done = new Set<string>();
-  const add = (wanted: string, optional: boolean): void => {
-    const key = Object.keys(lock.npm).find((k) =>
-      k === wanted || k.startsWith(`${wanted}@`) || k.startsWith(`${wanted}_`)
-    );
-    const [, name, version] = /^(@?[^@]+)@([^_]+)/.exec(key ?? "") ?? [];
-    if (key === undefined || name === undefined || done.has(name)) return;
-    done.add(name);
+  for (const { name, version, folder, isOptional } of layOutPackages(dependencies, lock)) {
     const from = caches.map((cache) => `${cache}/${name}/${version}`).find(exists);
     // Optional packages for other platforms were never fetched.
-    if (from === undefined && optional) return;
+    if (from === undefined && isOptional) continue;
     if (from === undefined) throw new FsError(EIO, `${name}@${version}: not in ${npmCache}`);
-    Deno.mkdirSync(`${to}/${name}`.replace(/\/[^/]*$/, ""), { recursive: true });
-    copy([from], `${to}/${name}`);
-    for (const next of lock.npm[key]?.dependencies ?? []) add(next, false);
-    for (const next of lock.npm[key]?.optionalDependencies ?? []) add(next, true);
-  };
-  for (const [name, version] of Object.entries(dependencies)) add(`${name}@${version}`, false);
+    Deno.mkdirSync(`${to}/${folder}`.replace(/\/[^/]*$/, ""), { recursive: true });
+    copy([from], `${to}/${folder}`);
+  }
 }
 
 function copy(from: readonly string[], to: string): void {

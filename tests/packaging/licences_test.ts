@@ -41,3 +41,16 @@ Deno.test("a package without a licence, or without its text, is refused", () =>
     Deno.writeTextFileSync(`${dir}/bare/package.json`, '{"license":"ISC"}');
     assert.throws(() => completeLicences(dir), /bare comes without the text of ISC/);
   }));
+
+Deno.test("a package in the folder of another is declared too", () =>
+  inFolder((dir) => {
+    for (const [folder, license] of [["@s/a", "MIT"], ["@s/a/node_modules/b", "ISC"]]) {
+      Deno.mkdirSync(`${dir}/${folder}`, { recursive: true });
+      Deno.writeTextFileSync(`${dir}/${folder}/package.json`, JSON.stringify({ license }));
+      Deno.writeTextFileSync(`${dir}/${folder}/LICENSE`, license);
+    }
+    assert.match(
+      debianCopyright("/home", completeLicences(dir)),
+      /^Files: home\/node_modules\/@s\/a\/node_modules\/b\/\*\nCopyright: the authors of b\nLicense: ISC$/m,
+    );
+  }));
