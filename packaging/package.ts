@@ -250,7 +250,7 @@ async function buildAll(work: string, to: string): Promise<string[]> {
 }
 
 if (!isAtHand("npx")) {
-  console.error("building packages needs npx, which comes with Node 20 or newer");
+  console.error("building packages needs npx, which comes with Node 26 or newer");
   Deno.exit(1);
 }
 const named = Deno.args.slice(1), unknown = named.find((word) => !/^(deb|rpm|npm)$/.test(word));

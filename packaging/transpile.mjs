@@ -11,7 +11,7 @@ import { fileURLToPath } from "node:url";
 
 const ROOT = fileURLToPath(new URL("..", import.meta.url)).replace(/\/$/, "");
 const ESBUILD = "esbuild@0.28.2";
-const TYPESCRIPT = "typescript@5.9.3";
+const TYPESCRIPT = "typescript@7.1.2";
 const SHIPPED = "cli/install/shipped.json";
 /** What files call each other: in imports, and where workers are started. */
 const RELATIVE_TS = /(["'`])(\.{1,2}\/[^"'`\n]*)\.ts\1/g;

@@ -47,7 +47,7 @@ export class PortableSha256 extends _SHA256 implements ResumableSha256 {
   constructor(from: Midstate | null) {
     super();
     if (from === null) return;
-    this.set(...wordsOfState(from.state));
+    this.S.set(wordsOfState(from.state));
     this.length = from.bytes;
   }
 

@@ -1,7 +1,7 @@
 /** format/acl.ts: encoding, validity and arithmetic of POSIX ACLs (items-and-operations §13). */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { EINVAL, EOPNOTSUPP } from "../../format/errno.ts";
 import {
   type Acl,
@@ -46,8 +46,8 @@ Deno.test("ACL values: stored layout", () => {
   );
 });
 
-Deno.test("ACL values: valid ones survive a round trip", () => {
-  fc.assert(fc.property(perm, perm, perm, perm, fc.boolean(), (u, g, m, o, ext) => {
+Deno.test("ACL values: valid ones survive a round trip", async () => {
+  await fc.assert(fc.property(perm, perm, perm, perm, fc.boolean(), (u, g, m, o, ext) => {
     const acl = ext ? extended(u, g, m, o) : minimal(u, g, o);
     assert.deepEqual(parseAcl(encodeAcl(acl)), acl);
   }));

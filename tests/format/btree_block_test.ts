@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { BlockHeader } from "../../format/block.ts";
 import {
   type BlockBytes,
@@ -326,13 +326,13 @@ Deno.test("a free middle that is no multiple of 8 is damage, and moves no value 
   assert.deepEqual(rules(), []);
 });
 
-Deno.test("any sequence of changes leaves a sound block with the model's items", () => {
+Deno.test("any sequence of changes leaves a sound block with the model's items", async () => {
   const change = fc.record({
     what: fc.constantFrom("put", "put", "put", "remove", "compact"),
     n: fc.nat(60),
     len: fc.nat(900).map((len) => Math.min(len, 896)),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(change, { maxLength: 150, size: "max" }), (changes) => {
       const b = newBlock(0);
       const model = new Map<number, { len: number; seq: number }>();
@@ -466,9 +466,9 @@ Deno.test("deletion items are right only in leaves of log trees and without a va
   assert.deepEqual(verifyBtreeBlock(b, { ...WHOLE, logTree: false }).map((f) => f.rule), [10]);
 });
 
-Deno.test("whatever the bytes, checking ends, and a passed shape check makes walking safe", () => {
+Deno.test("whatever the bytes, checking ends, and a passed shape check makes walking safe", async () => {
   const base = [v1(), v3(), newBlock(0)];
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.nat(2),
       fc.array(fc.tuple(fc.nat(700), fc.nat(255)), { minLength: 1, maxLength: 6 }),

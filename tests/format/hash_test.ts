@@ -1,7 +1,7 @@
 /** Checksums and hashes against the vectors of disk-format §5.1 and §6. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   blockCrcOk,
   type Crc32c,
@@ -42,7 +42,7 @@ Deno.test("crc32c register values", () => {
   assert.equal(crc32c(new Uint8Array(65532)), 0xe8a56956);
 });
 
-Deno.test("crc32c of a window equals that of a copy, for every alignment and length", () => {
+Deno.test("crc32c of a window equals that of a copy, for every alignment and length", async () => {
   const bitwise = (bytes: Uint8Array) => {
     let c = 0xffffffff;
     for (const b of bytes) {
@@ -52,7 +52,7 @@ Deno.test("crc32c of a window equals that of a copy, for every alignment and len
     return c >>> 0;
   };
   const bytes = fc.uint8Array({ minLength: 32, maxLength: 80 });
-  fc.assert(fc.property(bytes, fc.nat(12), fc.nat(18), (b, off, cut) => {
+  await fc.assert(fc.property(bytes, fc.nat(12), fc.nat(18), (b, off, cut) => {
     const len = b.length - off - cut;
     assert.equal(crc32cTable(b, off, len), bitwise(b.slice(off, off + len)));
   }));
@@ -96,8 +96,8 @@ Deno.test("FNV-1a", () => {
   }
 });
 
-Deno.test("FNV-1a 64 on words equals FNV-1a 64 on bigints", () => {
-  fc.assert(fc.property(fc.uint8Array({ maxLength: 64 }), (bytes) => {
+Deno.test("FNV-1a 64 on words equals FNV-1a 64 on bigints", async () => {
+  await fc.assert(fc.property(fc.uint8Array({ maxLength: 64 }), (bytes) => {
     let h = 0xcbf29ce484222325n;
     for (const b of bytes) h = BigInt.asUintN(64, (h ^ BigInt(b)) * 0x100000001b3n);
     assert.equal(joined(fnv1a64Words(bytes)), h);

@@ -1,7 +1,7 @@
 /** Keys, item keys, extents in keys, lock ranges (disk-format §7, §15; cluster §20.2). */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   decodeFreeExtent,
   extentOrder,
@@ -63,8 +63,8 @@ const asNumber = (k: Key) =>
 const WRAP = 1n << 216n;
 const FIRST = Key.of(0, 0n, 0, 0n, 0n, 0), LAST = Key.of(255, MAX, 255, MAX, MAX, 255);
 
-Deno.test("order, increment and decrement are those of one big number", () => {
-  fc.assert(
+Deno.test("order, increment and decrement are those of one big number", async () => {
+  await fc.assert(
     fc.property(anyKey, anyKey, (a, b) => {
       const [na, nb] = [asNumber(a), asNumber(b)];
       assert.equal(Math.sign(a.compare(b)), na < nb ? -1 : na > nb ? 1 : 0);
@@ -164,7 +164,7 @@ Deno.test("keys of all items (disk-format §7.4)", () => {
   ) assert.equal(`${key}`, expected);
 });
 
-Deno.test("xattr index keys (disk-format §15.11)", () => {
+Deno.test("xattr index keys (disk-format §15.11)", async () => {
   const a = xattrIndxKey(5, 1000n, 1027, 3);
   assert.deepEqual(
     [a.firstBig, a.secondBig, a.thirdBig, a.fourth],
@@ -175,7 +175,7 @@ Deno.test("xattr index keys (disk-format §15.11)", () => {
     [b.firstBig, b.secondBig, b.thirdBig, b.fourth],
     [0xff11223344556677n, 0x8899aabbccddeeffn, 0x0102030405060708n, 9],
   );
-  fc.assert(fc.property(u8, u64, u64, u64, (major, minor, ino, xid) => {
+  await fc.assert(fc.property(u8, u64, u64, u64, (major, minor, ino, xid) => {
     assert.deepEqual(decodeXattrIndxKey(xattrIndxKey(major, minor, ino, xid)), {
       major,
       minor,
@@ -207,11 +207,11 @@ Deno.test("extent orders (disk-format §7.5)", () => {
   ) assert.equal(extentOrder(len), order, `${len}`);
 });
 
-Deno.test("free extent keys round trip and sort larger orders first", () => {
+Deno.test("free extent keys round trip and sort larger orders first", async () => {
   assert.equal(`${freeExtentKey(1031, 1533)}`, "36.2563.0.1533.0.0");
   assert.equal(`${freeExtentOrderKey(1031, 1533)}`, `40.${MAX - 3n}.0.2563.1533.0`);
   const extent = fc.tuple(fc.nat(2 ** 40), fc.integer({ min: 1, max: 2 ** 40 }));
-  fc.assert(fc.property(extent, extent, ([start, len], [start2, len2]) => {
+  await fc.assert(fc.property(extent, extent, ([start, len], [start2, len2]) => {
     const key = freeExtentOrderKey(start, len);
     assert.deepEqual(decodeFreeExtent(key), { start, len });
     assert.deepEqual(decodeFreeExtent(freeExtentKey(start, len)), { start, len });

@@ -1,7 +1,7 @@
 /** Search file entries and blocks (disk-format §14). */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { FormatError, toHex } from "../../format/bytes.ts";
 import {
   appendSrchEntry,
@@ -62,13 +62,13 @@ Deno.test("encodings of disk-format §14.3, both ways", () => {
   }
 });
 
-Deno.test("any entry after any other round trips", () => {
+Deno.test("any entry after any other round trips", async () => {
   const u64 = fc.oneof(
     fc.bigInt({ min: 0n, max: MAX }),
     fc.constantFrom(0n, 1n, MAX, 1n << 63n, (1n << 63n) - 1n, 0xffff_ffffn),
   );
   const anyEntry = fc.tuple(u64, u64, u64).map((f) => entry(...f));
-  fc.assert(
+  await fc.assert(
     fc.property(anyEntry, anyEntry, (prev, e) => {
       const bytes = new Uint8Array(26);
       const v = new DataView(bytes.buffer);

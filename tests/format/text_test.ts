@@ -1,15 +1,17 @@
 /** Bytes that need not be UTF-8 as strings and back. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytesOfText, jsonText, printable, textOfBytes } from "../../format/text.ts";
 
-Deno.test("any bytes survive being text", () => {
+Deno.test("any bytes survive being text", async () => {
   const awkward = fc.constantFrom(0x00, 0x41, 0x80, 0xbf, 0xc0, 0xc3, 0xa9, 0xe2, 0xed, 0xf0, 0xff);
-  fc.assert(fc.property(fc.array(fc.oneof(awkward, fc.nat(255)), { maxLength: 40 }), (list) => {
-    const bytes = Uint8Array.from(list);
-    assert.deepEqual(bytesOfText(textOfBytes(bytes)), bytes);
-  }));
+  await fc.assert(
+    fc.property(fc.array(fc.oneof(awkward, fc.nat(255)), { maxLength: 40 }), (list) => {
+      const bytes = Uint8Array.from(list);
+      assert.deepEqual(bytesOfText(textOfBytes(bytes)), bytes);
+    }),
+  );
 });
 
 Deno.test("a byte is escaped exactly where the platform's decoder finds no character", () => {

@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { toHex } from "../../format/bytes.ts";
 import { Key } from "../../format/key.ts";
 import {
@@ -251,7 +251,7 @@ Deno.test("a closed gate sends nothing", async () => {
 
 Deno.test("random traffic over breaking sockets: everything once, in order", async () => {
   await fc.assert(
-    fc.asyncProperty(fc.integer({ min: 1, max: 1e9 }), traffic),
+    fc.property(fc.integer({ min: 1, max: 1e9 }), traffic),
     { numRuns: 40, seed: 4711 },
   );
 });

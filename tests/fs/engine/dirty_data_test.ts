@@ -1,7 +1,7 @@
 // Write-behind (fs/engine/dirty_data.ts) against a plain map of blocks.
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { DirtyData } from "../../../fs/engine/dirty_data.ts";
 import { DirectQueue } from "../../../fs/io/device_queue.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
@@ -69,7 +69,7 @@ Deno.test("dirty data: stores and drops beside writes that end late or fail equa
   });
   const steps = fc.array(step, { maxLength: 80, size: "max" });
   await fc.assert(
-    fc.asyncProperty(fc.nat(), fc.boolean(), steps, async (seed, direct, steps) => {
+    fc.property(fc.nat(), fc.boolean(), steps, async (seed, direct, steps) => {
       const { dev, queue, dirty, stored } = bench(seed, direct);
       const model = new Map<number, number>();
       for (const { kind, at, len, byte } of steps) {

@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { ITEM_FLAG_DELETION } from "../../../format/constants.ts";
 import { metaSeqKey } from "../../../format/item_keys.ts";
 import { Key } from "../../../format/key.ts";
@@ -185,7 +185,7 @@ const step = fc.oneof(
 
 Deno.test("two mounts create, delete, commit and leave in any order: readers see the truth", async () => {
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async (steps) => {
+    fc.property(fc.array(step, { minLength: 5, maxLength: 40 }), async (steps) => {
       const cluster = await LocalCluster.make();
       // Items of a mount that is gone, to be hidden; and one in each tree that never goes.
       const former = await mount(cluster);

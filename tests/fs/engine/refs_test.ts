@@ -3,7 +3,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { InodeRefs, OPEN_MAP_BYTES } from "../../../fs/engine/refs.ts";
 
 const inos = fc.oneof(
@@ -12,8 +12,8 @@ const inos = fc.oneof(
   fc.constantFrom(2 ** 32, 2 ** 32 + 5, 2 ** 40 + 1024, Number.MAX_SAFE_INTEGER),
 );
 
-Deno.test("inode references: random operations equal a plain model", () => {
-  fc.assert(fc.property(
+Deno.test("inode references: random operations equal a plain model", async () => {
+  await fc.assert(fc.property(
     fc.array(
       fc.tuple(fc.constantFrom("lookup", "forget", "open", "release", "unlink"), inos, fc.nat(3)),
       { maxLength: 400 },

@@ -1,7 +1,7 @@
 // Extents (items-and-operations §14): every algorithm against a plain array of blocks.
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { SEF_OFFLINE, SEF_UNWRITTEN } from "../../../format/constants.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import {
@@ -263,9 +263,9 @@ function cellsOf(map: ArrayMap, nr: number): Cell[] {
   return cells;
 }
 
-Deno.test("random operations equal a plain array of blocks; blocks are neither lost nor shared", () => {
+Deno.test("random operations equal a plain array of blocks; blocks are neither lost nor shared", async () => {
   const NR = 600;
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(opArb, { maxLength: 60 }),
       fc.boolean(),

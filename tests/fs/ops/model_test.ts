@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   EEXIST,
   EINVAL,
@@ -353,7 +353,7 @@ async function play(steps: readonly Step[], mounts: number, seed: number): Promi
 
 Deno.test("namespace model: one mount", async () => {
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       fc.array(step, { minLength: 20, maxLength: 120 }),
       fc.integer({ min: 1 }),
       (steps, seed) => play(steps, 1, seed),
@@ -364,7 +364,7 @@ Deno.test("namespace model: one mount", async () => {
 
 Deno.test("namespace model: two mounts", async () => {
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       fc.array(step, { minLength: 20, maxLength: 100 }),
       fc.integer({ min: 1 }),
       (steps, seed) => play(steps, 2, seed),
@@ -374,9 +374,9 @@ Deno.test("namespace model: two mounts", async () => {
 });
 
 Deno.test("namespace model: one mount, values move at every creation", async () => {
-  await movingAtCreation(() =>
-    fc.assert(
-      fc.asyncProperty(
+  await movingAtCreation(async () =>
+    await fc.assert(
+      fc.property(
         fc.array(step, { minLength: 20, maxLength: 120 }),
         fc.integer({ min: 1 }),
         (steps, seed) => play(steps, 1, seed),

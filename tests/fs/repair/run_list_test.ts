@@ -3,7 +3,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { checkVolume } from "../../../fs/check/check.ts";
 import { FreeData } from "../../../fs/repair/trees/data_space.ts";
 import type { Run } from "../../../fs/repair/run_list.ts";
@@ -40,10 +40,10 @@ Deno.test("runs are what was stored, beyond 2^32 and beyond memory", () => {
   list.close();
 });
 
-Deno.test("what is taken of free data blocks was free, is taken once, and is left out of the rest", () => {
+Deno.test("what is taken of free data blocks was free, is taken once, and is left out of the rest", async () => {
   const lens = fc.array(fc.integer({ min: 1, max: 40 }), { minLength: 1, maxLength: 150 });
   const wants = fc.array(fc.integer({ min: 1, max: 60 }), { maxLength: 200 });
-  fc.assert(fc.property(lens, wants, (runLens, wanted) => {
+  await fc.assert(fc.property(lens, wants, (runLens, wanted) => {
     const list = new RunList(LITTLE, undefined), free = new Set<number>();
     let at = 64;
     for (const len of runLens) {

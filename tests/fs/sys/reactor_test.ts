@@ -1,7 +1,7 @@
 /** The event loop: timers, promise jobs, sockets, wake-ups. */
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { sleep } from "../../../fs/io/env.ts";
 import type { Ipv4Addr, Stream } from "../../../fs/io/env.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -38,8 +38,8 @@ Deno.test("timers fire in order, cleared ones never", async () => {
   });
 });
 
-Deno.test("the timer heap gives times in order, whatever is removed", () => {
-  fc.assert(fc.property(
+Deno.test("the timer heap gives times in order, whatever is removed", async () => {
+  await fc.assert(fc.property(
     fc.array(fc.record({ at: fc.nat(50), gone: fc.boolean() }), { maxLength: 60 }),
     (timers) => {
       const heap = new TimerHeap();

@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { AllocListBlock, AllocListHead, AllocRoot } from "../../../format/alloc.ts";
 import { BlockRef } from "../../../format/block.ts";
 import { BtreeRoot } from "../../../format/btree.ts";
@@ -415,9 +415,9 @@ Deno.test("fill keeps what it moved when the extents run dry; empty stops when r
   assert.equal(alloc.hasRoom(into, 1, 1), scattered.totalNr === 0);
 });
 
-Deno.test("transactions never reuse what they freed, and lose nothing", () => {
+Deno.test("transactions never reuse what they freed, and lose nothing", async () => {
   const step = fc.record({ allocs: fc.nat(8), frees: fc.nat(8), fail: fc.boolean() });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(fc.array(step, { maxLength: 8 }), { maxLength: 8 }), (transactions) => {
       const t = newVolume(400);
       const avail = AllocListHead.alloc(), freed = AllocListHead.alloc();

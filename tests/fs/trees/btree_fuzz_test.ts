@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { FormatError } from "../../../format/bytes.ts";
 import { BtreeRoot } from "../../../format/btree.ts";
 import { verifyBtreeBlock } from "../../../format/btree_verify.ts";
@@ -51,7 +51,7 @@ function attempt(step: () => void): void {
   }
 }
 
-Deno.test("trees of mutated blocks give results or errors", () => {
+Deno.test("trees of mutated blocks give results or errors", async () => {
   const volume = committed();
   const place = fc.oneof(
     fc.integer({ min: 16, max: 47 }),
@@ -65,7 +65,7 @@ Deno.test("trees of mutated blocks give results or errors", () => {
     value: fc.oneof(fc.nat(255), fc.constantFrom(0, 1, 16, 255)),
   });
   let broken = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(mutation, { minLength: 1, maxLength: 5 }),
       fc.array(fc.nat(ITEMS + 20), { minLength: 3, maxLength: 6 }),

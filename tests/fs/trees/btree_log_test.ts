@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytesEqual } from "../../../format/bytes.ts";
 import { BtreeRoot } from "../../../format/btree.ts";
 import { BTREE_MAX_VAL_LEN, ZONE_XATTR_TOTL } from "../../../format/constants.ts";
@@ -59,8 +59,8 @@ function itemsOf(r: Run, seq: number): TreeItem[] {
 
 const numberOf = (r: Run, i: number) => r.from + i * r.step;
 
-Deno.test("runs of any shape give the tree that a map says, in well-formed blocks", () => {
-  fc.assert(
+Deno.test("runs of any shape give the tree that a map says, in well-formed blocks", async () => {
+  await fc.assert(
     fc.property(fc.array(run, { minLength: 1, maxLength: 6 }), (runs) => {
       const t = newTree(), root = BtreeRoot.alloc();
       const model = new Map<number, TreeItem>();
@@ -77,8 +77,8 @@ Deno.test("runs of any shape give the tree that a map says, in well-formed block
   );
 });
 
-Deno.test("a failing allocation anywhere: the same progress goes on and nothing is lost", () => {
-  fc.assert(
+Deno.test("a failing allocation anywhere: the same progress goes on and nothing is lost", async () => {
+  await fc.assert(
     fc.property(run, run, (first, second) => {
       const t = newTree(), root = BtreeRoot.alloc();
       const model = new Map<number, TreeItem>();
@@ -154,7 +154,7 @@ Deno.test("totals among dense runs are added, not replaced", () => {
   assert.equal(i, 300);
 });
 
-Deno.test("deletions that need not be kept leave no item, no empty leaf and few small ones", () => {
+Deno.test("deletions that need not be kept leave no item, no empty leaf and few small ones", async () => {
   const kept = fc.record({
     // What is stored before, in permille of 6000 numbers, and what goes of it in each round.
     density: fc.constantFrom(20, 300, 1000),
@@ -171,7 +171,7 @@ Deno.test("deletions that need not be kept leave no item, no empty leaf and few 
     ),
     seed: fc.nat(),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(kept, ({ density, rounds, seed }) => {
       const t = newTree(), root = BtreeRoot.alloc();
       const random = seededRandom(seed);

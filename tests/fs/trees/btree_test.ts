@@ -1,7 +1,7 @@
 /** Btrees against a plain model, with every block verified; failures, stale and corrupt blocks. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { BtreeRoot } from "../../../format/btree.ts";
 import { totalItemBytes } from "../../../format/btree_block.ts";
 import { ITEM_FLAG_DELETION, LG_SIZE, ZONE_XATTR_TOTL } from "../../../format/constants.ts";
@@ -95,13 +95,13 @@ for (const order of ["ascending", "descending", "random"] as const) {
   });
 }
 
-Deno.test("any sequence of changes and commits equals the model", () => {
+Deno.test("any sequence of changes and commits equals the model", async () => {
   const change = fc.record({
     what: fc.constantFrom("insert", "insert", "update", "force", "remove", "dirty", "write", "run"),
     n: fc.nat(400),
     len: fc.oneof(fc.constant(0), fc.nat(896)),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(change, { maxLength: 400, size: "max" }), (changes) => {
       const t = newTree(), root = BtreeRoot.alloc();
       const model = new Map<number, Uint8Array>();

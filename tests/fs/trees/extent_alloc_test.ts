@@ -1,7 +1,7 @@
 /** Free extent trees against a plain set of blocks; moves, zones, failures. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   AllocListBlock,
   AllocListHead,
@@ -61,13 +61,13 @@ function assertExtents(t: Tree, root: AllocRoot, blocks: ReadonlySet<number>): v
 
 const range = (from: number, to: number) => Array.from({ length: to - from }, (_, i) => from + i);
 
-Deno.test("any sequence of inserts, removes and takes equals a set of blocks", () => {
+Deno.test("any sequence of inserts, removes and takes equals a set of blocks", async () => {
   const op = fc.record({
     what: fc.constantFrom("insert", "insert", "remove", "take", "commit"),
     start: fc.integer({ min: 64, max: 900 }),
     len: fc.integer({ min: 1, max: 60 }),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(op, { maxLength: 120, size: "max" }), (ops) => {
       const t = newTree(), root = AllocRoot.alloc();
       const model = new Set<number>();
@@ -231,9 +231,9 @@ Deno.test("moves take from exclusive zones, then vacant ones, then anywhere", ()
   assert.deepEqual(bits, zones(1, 2, 1023), "zones beyond the bitmap are left out");
 });
 
-Deno.test("zone search finds an extent in a wanted zone whenever one begins there", () => {
+Deno.test("zone search finds an extent in a wanted zone whenever one begins there", async () => {
   const Z = 100;
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uniqueArray(fc.integer({ min: 0, max: 40 }), { minLength: 1, maxLength: 12 }),
       fc.uniqueArray(fc.integer({ min: 0, max: 20 }), { maxLength: 6 }),

@@ -1,7 +1,7 @@
 /** Search files, bloom blocks, and reading the forest against a model of versions. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { BlockRef } from "../../../format/block.ts";
 import { BloomBlock } from "../../../format/bloom.ts";
 import { BtreeRoot } from "../../../format/btree.ts";
@@ -51,13 +51,13 @@ function entriesOf(t: TestTree, file: SrchFile): Entry[] {
   return out;
 }
 
-Deno.test("what is appended to a search file is read back, in order, with true bounds", () => {
+Deno.test("what is appended to a search file is read back, in order, with true bounds", async () => {
   const entry = fc.record({
     hash: fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
     ino: fc.integer({ min: 1, max: 2 ** 40 }),
     id: fc.nat(1000),
   }, { noNullPrototype: true });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(fc.array(entry, { maxLength: 40 }), { maxLength: 5 }), (transactions) => {
       const t = newTree(), file = SrchFile.alloc();
       const all: Entry[] = [];
@@ -246,9 +246,9 @@ function readLock(forest: Forest, ino: number): TreeItem[] {
   }
 }
 
-Deno.test("the forest gives the newest version of every key, as a model does", () => {
+Deno.test("the forest gives the newest version of every key, as a model does", async () => {
   const write = fc.record({ n: fc.nat(767), len: fc.nat(896), dead: fc.boolean() });
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(fc.array(write, { maxLength: 120, size: "max" }), { minLength: 1, maxLength: 6 }),
       fc.nat(100),

@@ -1,7 +1,7 @@
 /** Our print of the golden images against the reference's. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { initBtreeBlock, insertItem } from "../../../format/btree_block.ts";
 import { SrchFile, srchLogKey, SrchParent } from "../../../format/srch.ts";
 import { SuperBlock } from "../../../format/super.ts";
@@ -104,7 +104,7 @@ function smallVolume(): MemDevice {
   return meta;
 }
 
-Deno.test("damaged blocks are printed or reported: never an endless or broken dump", () => {
+Deno.test("damaged blocks are printed or reported: never an endless or broken dump", async () => {
   const good = smallVolume();
   // Bytes that lead somewhere: super fields, tree headers and items, list heads.
   const places = [
@@ -118,7 +118,7 @@ Deno.test("damaged blocks are printed or reported: never an endless or broken du
     off: fc.nat(65535),
     byte: fc.nat(255),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(change, { minLength: 1, maxLength: 8 }), (changes) => {
       const meta = good.snapshot();
       for (const { place, off, byte } of changes) {

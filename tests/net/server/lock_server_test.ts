@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Key } from "../../../format/key.ts";
 import {
   LOCK_NULL,
@@ -352,8 +352,8 @@ function run(seed: number, steps: number): void {
   for (const c of clients) for (const l of c.locks) assert.ok(!l.pending, `seed ${seed}: (28)`);
 }
 
-Deno.test("random clients never hold conflicting locks, and always get theirs in the end", () => {
-  fc.assert(
+Deno.test("random clients never hold conflicting locks, and always get theirs in the end", async () => {
+  await fc.assert(
     fc.property(fc.integer({ min: 1, max: 1e9 }), (seed) => run(seed, 400)),
     { numRuns: 60, seed: 20261123 },
   );

@@ -1,7 +1,7 @@
 /** Reserves and fill targets (net/store/reserve.ts), and small volumes that fill up. */
 
 import { ok, strictEqual as equal } from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { extentCost } from "../../../fs/trees/extent_alloc.ts";
 import { dataPolicy, metaPolicy } from "../../../net/store/reserve.ts";
 import { ModelClient, newVolume, openStore } from "../../helpers/model_client.ts";
@@ -36,8 +36,8 @@ Deno.test("reserve: the reference's numbers on devices that mkfs takes without a
   equal(data.target, 1048576);
 });
 
-Deno.test("reserve: what the arguments for small devices rest on", () => {
-  fc.assert(fc.property(blocks, clients, (total, n) => {
+Deno.test("reserve: what the arguments for small devices rest on", async () => {
+  await fc.assert(fc.property(blocks, clients, (total, n) => {
     const p = metaPolicy(total, n);
     // a refilled list lets the next handler start
     ok(p.serverLow >= p.holdBudget + p.commitBudget);
@@ -54,7 +54,7 @@ Deno.test("reserve: what the arguments for small devices rest on", () => {
     ok(p.reserved > p.floor + p.clientTarget);
     if (total < 1 << 20) ok(p.reserved <= total / 8);
   }));
-  fc.assert(fc.property(fc.integer({ min: 100, max: 2 ** 40 }), clients, (total, n) => {
+  await fc.assert(fc.property(fc.integer({ min: 100, max: 2 ** 40 }), clients, (total, n) => {
     const { low, target, flagged } = dataPolicy(total, n);
     // a pool that the client finds short is refilled or flagged
     ok(flagged >= 65536 && flagged >= low);

@@ -1,7 +1,7 @@
 /** `find --name` selects what GNU's `find -name` selects. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { nameMatcher } from "../../../../archive/base/policy/name_pattern.ts";
 import { sampleOr } from "../../../helpers/long.ts";
 import { Place } from "../../transfer/export/place.ts";
@@ -17,22 +17,17 @@ const PARTS = [
   "[![:punct:]1]",
   "[\\]]",
 ];
-const textsOf = (parts: string[], maxLength: number, numRuns: number) => [
-  ...new Set(
-    fc.sample(fc.array(fc.constantFrom(...parts), { minLength: 1, maxLength }), {
-      seed: 1,
-      numRuns,
-    })
-      .map((all) => all.join("")),
-  ),
-];
+async function textsOf(parts: string[], maxLength: number, numRuns: number): Promise<string[]> {
+  const lists = fc.array(fc.constantFrom(...parts), { minLength: 1, maxLength });
+  return [...new Set((await fc.sample(lists, { seed: 1, numRuns })).map((all) => all.join("")))];
+}
 
-Deno.test("random patterns match the same names", () => {
+Deno.test("random patterns match the same names", async () => {
   using place = new Place();
-  const names = textsOf(CHARS, 3, 3000).filter((name) => !/^\.\.?$/.test(name));
+  const names = (await textsOf(CHARS, 3, 3000)).filter((name) => !/^\.\.?$/.test(name));
   Deno.mkdirSync(`${place.dir}/d`);
   for (const name of names) Deno.writeTextFileSync(`${place.dir}/d/${name}`, "");
-  const patterns = textsOf(PARTS, 5, sampleOr(1000, 10_000));
+  const patterns = await textsOf(PARTS, 5, sampleOr(1000, 10_000));
   const tests = patterns.flatMap((
     pattern,
     nr,

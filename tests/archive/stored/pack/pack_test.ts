@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytesOfText } from "../../../../format/text.ts";
 import { FsError } from "../../../../fs/io/errors.ts";
 import { DamageError } from "../../../../archive/base/errors.ts";
@@ -126,7 +126,7 @@ Deno.test("fuzz: blocks that are moved, and headers with a right sum and any siz
     block = fc.nat(good.length / 512 - 1).map((n) => n * 512);
   const type = fc.constantFrom("0", "1", "x", "5", "g");
   await fc.assert(
-    fc.asyncProperty(block, block, fc.nat(33), type, async (from, to, bits, type) => {
+    fc.property(block, block, fc.nat(33), type, async (from, to, bits, type) => {
       const bytes = Buffer.from(good).copyWithin(to, from, from + 512),
         header = bytes.subarray(to, to + 512);
       header.write((2 ** bits - 1).toString(8).padStart(11, "0"), 124);
@@ -141,7 +141,7 @@ Deno.test("fuzz: blocks that are moved, and headers with a right sum and any siz
 Deno.test("fuzz: a manifest with a right sum and any value in any field", async () => {
   const { manifest: { head, entries, trailer }, id } = await smallPack();
   let refusals = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(fc.nat(55), fc.jsonValue({ maxDepth: 1 }), (nth, value) => {
       const lines = [head, ...entries].map((line) =>
         JSON.stringify(line, (_, old) => nth-- === 0 ? value : old)
@@ -167,9 +167,9 @@ Deno.test("fuzz: a manifest with a right sum and any value in any field", async 
   assert.ok(refusals > 1500);
 });
 
-Deno.test("fuzz: a map of holes stays within its file", () => {
+Deno.test("fuzz: a map of holes stays within its file", async () => {
   const number = fc.constantFrom("0", "5", "10", "-5", "1e99", "x", "");
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(fc.tuple(number, number), { maxLength: 3 }), (pairs) => {
       try {
         const ranges = decodeMap(

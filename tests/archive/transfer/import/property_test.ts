@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { rethrowIfFatal } from "../../../../archive/base/errors.ts";
 import { S_IFDIR, S_IFMT } from "../../../../format/linux.ts";
 import { FaultyS3 } from "../../../helpers/faulty_s3.ts";
@@ -145,7 +145,7 @@ async function check(name: string, one: Case, isHarmed: boolean): Promise<boolea
 
 for (const [i, name] of Object.keys(KINDS).entries()) {
   Deno.test(`${name}: a source that can go comes back from the targets, whatever befell it`, async () => {
-    const [sound, ...harmed] = fc.sample(cases, { seed: SEED + i, numRuns: CASES + 1 });
+    const [sound, ...harmed] = await fc.sample(cases, { seed: SEED + i, numRuns: CASES + 1 });
     assert.ok(await check(name, sound, false), "a sound source cannot go");
     let gone = 0;
     for (const one of harmed) {

@@ -1,7 +1,7 @@
 /** The tree of directories against a plain model, in memory and spilled to disk. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Directories, ParentMap } from "../../../../fs/check/collect/parents.ts";
 import { WordStore } from "../../../../fs/check/collect/word_store.ts";
 
@@ -61,12 +61,12 @@ function model(dirs: readonly Dir[]): Verdict {
   return verdict;
 }
 
-Deno.test("directories that do not reach the root are found", () => {
+Deno.test("directories that do not reach the root are found", async () => {
   const parent = fc.oneof(
     { weight: 8, arbitrary: fc.nat(40) },
     { weight: 1, arbitrary: fc.constantFrom(null, undefined, 2 ** 40 + 3, 2 ** 53 - 2) },
   );
-  fc.assert(fc.property(fc.array(parent, { maxLength: 40 }), (list) => {
+  await fc.assert(fc.property(fc.array(parent, { maxLength: 40 }), (list) => {
     const dirs = list.map((p, i) => ({ ino: i + 1, parent: p === 0 ? null : p }));
     const { spilled, ...verdict } = checked(dirs, 1 << 20);
     assert.deepEqual(verdict, model(dirs));

@@ -1,7 +1,7 @@
 /** External sorting, and the sums that say whether two sides agree. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   FACT_READDIR,
   FACT_SRCH,
@@ -30,11 +30,13 @@ function sortAll(
 
 const byKey = (a: readonly number[], b: readonly number[]) => a[0]! - b[0]! || a[1]! - b[1]!;
 
-Deno.test("records come back in the order of their keys, equal ones as they were pushed", () => {
+Deno.test("records come back in the order of their keys, equal ones as they were pushed", async () => {
   const word = fc.oneof(fc.nat(3), fc.integer({ min: 0, max: 0xffff_ffff }));
-  fc.assert(fc.property(fc.array(fc.tuple(word, word, word), { maxLength: 300 }), (records) => {
-    assert.deepEqual(sortAll(records, 1 << 20).out, records.toSorted(byKey));
-  }));
+  await fc.assert(
+    fc.property(fc.array(fc.tuple(word, word, word), { maxLength: 300 }), (records) => {
+      assert.deepEqual(sortAll(records, 1 << 20).out, records.toSorted(byKey));
+    }),
+  );
 });
 
 Deno.test("more records than memory spill to a file and are merged; the file is removed", () => {
@@ -82,13 +84,13 @@ Deno.test("a temporary file that cannot be made or written is told in one line",
   assert.throws(() => fill("/does/not/exist"), says(/^a temporary file in \/does\/not\/exist/));
 });
 
-Deno.test("both sides of a fact agree in any order, and differ when one word differs", () => {
+Deno.test("both sides of a fact agree in any order, and differ when one word differs", async () => {
   const fact = fc.array(fc.integer({ min: 0, max: 0xffff_ffff }), { minLength: 11, maxLength: 11 });
   const add = (book: FactBook, side: number, f: readonly number[]) => {
     const [a, b, c, d, ...rest] = f as [number, number, number, number, ...number[]];
     book.add(FACT_READDIR, side, a, b, c, d, ...rest as []);
   };
-  fc.assert(fc.property(
+  await fc.assert(fc.property(
     fc.array(fact, { minLength: 1, maxLength: 30 }),
     fc.nat(),
     fc.nat(10),

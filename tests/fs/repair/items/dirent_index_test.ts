@@ -1,7 +1,7 @@
 /** Dirents of a directory by position, in more memory than there is. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { TYPE_DIRENT, ZONE_FS } from "../../../../format/constants.ts";
 import { Key } from "../../../../format/key.ts";
 import { DirentIndex, posOf } from "../../../../fs/repair/items/dirent_index.ts";
@@ -14,11 +14,11 @@ const keyOf = (hash: bigint, pos: bigint, fourth = 0): Key =>
 const inOrder = (keys: Key[]): Key[] => keys.sort((a, b) => a.compare(b));
 const texts = (keys: readonly Key[]): string[] => keys.map((key) => key.toString());
 
-Deno.test("dirents are found by position, all of one position in the order of their keys", () => {
+Deno.test("dirents are found by position, all of one position in the order of their keys", async () => {
   const hash = fc.bigInt({ min: 0n, max: 2n ** 64n - 1n });
   const pos = fc.oneof(fc.bigInt({ min: 0n, max: 6n }), hash);
   const dirent = fc.tuple(hash, pos, fc.constantFrom(0, 0, 255));
-  fc.assert(fc.property(fc.array(dirent, { maxLength: 60 }), fc.nat(7), (dirents, limit) => {
+  await fc.assert(fc.property(fc.array(dirent, { maxLength: 60 }), fc.nat(7), (dirents, limit) => {
     const unique = new Map(dirents.map((d) => [keyOf(...d).toString(), keyOf(...d)]));
     const keys = inOrder([...unique.values()]);
     const index = new DirentIndex(DIR, keys, LITTLE);

@@ -1,7 +1,7 @@
 /** Records of blocks that do not fit into memory, and the search for roots with little of it. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { BlockTable } from "../../../../fs/repair/supers/block_table.ts";
 import { findRoots } from "../../../../fs/repair/supers/find_roots.ts";
 import { MemDevice } from "../../../../fs/io/memory_device.ts";
@@ -12,9 +12,9 @@ import { makeSample } from "../../../helpers/volumes/sample.ts";
 
 const LITTLE = 1;
 
-Deno.test("records of blocks are what was stored, whatever memory there is", () => {
+Deno.test("records of blocks are what was stored, whatever memory there is", async () => {
   const op = fc.record({ blkno: fc.nat(20_000), field: fc.nat(2), value: fc.nat() });
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(op, { maxLength: 400 }),
       fc.constantFrom(LITTLE, 1 << 20),

@@ -3,7 +3,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { BtreeRoot } from "../../../../format/btree.ts";
 import { LG_SIZE } from "../../../../format/constants.ts";
 import { Key } from "../../../../format/key.ts";
@@ -16,12 +16,12 @@ import { SeededRandom } from "../../../helpers/sim_reactor.ts";
 
 const keyOf = (n: number): Key => Key.of(16, Math.floor(n / 100), 12, n % 100, n, n % 7);
 
-Deno.test("change set: says what a map and a sort would say", () => {
+Deno.test("change set: says what a map and a sort would say", async () => {
   const change = fc.record({
     n: fc.nat(4000),
     val: fc.option(fc.uint8Array({ maxLength: 40 }), { nil: null }),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(change, { minLength: 0, maxLength: 3000, size: "max" }),
       fc.nat(4000),

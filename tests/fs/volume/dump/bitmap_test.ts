@@ -1,13 +1,13 @@
 /** Runs of bits are set like one bit after the other. */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Bitmap } from "../../../../fs/volume/dump/bitmap.ts";
 
-Deno.test("runs of a bitmap are what single bits would be", () => {
+Deno.test("runs of a bitmap are what single bits would be", async () => {
   const size = 100;
   const runs = fc.array(fc.tuple(fc.nat(size - 1), fc.nat(size)), { maxLength: 4 });
-  fc.assert(fc.property(runs, (runs) => {
+  await fc.assert(fc.property(runs, (runs) => {
     const bits = new Bitmap(size), expected = new Set<number>();
     for (const [first, wanted] of runs) {
       const length = Math.min(wanted, size - first);

@@ -4,7 +4,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { BlockRef } from "../../../../format/block.ts";
 import { LG_SIZE, SM_SIZE, SUPER_BLKNO } from "../../../../format/constants.ts";
 import { sealBlock } from "../../../../format/crc32c.ts";
@@ -256,10 +256,10 @@ goldenTest(
     }),
 );
 
-Deno.test("obscuring: replaced entry names keep length and hash", () => {
+Deno.test("obscuring: replaced entry names keep length and hash", async () => {
   const replacer = new NameReplacer(new Uint8Array([1, 2, 3]));
   let same = 0, runs = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uint8Array({ minLength: 1, maxLength: 255 })
         .map((a) => a.map((b) => b === 0 || b === 0x2f ? 0x61 : b)),
@@ -298,10 +298,10 @@ Deno.test("obscuring: names as people give them are all replaced", () => {
   }
 });
 
-Deno.test("obscuring: replaced xattr names keep prefix, length and hash", () => {
+Deno.test("obscuring: replaced xattr names keep prefix, length and hash", async () => {
   const replacer = new NameReplacer(new Uint8Array([9]));
   const prefix = new TextEncoder().encode("user.");
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uint8Array({ minLength: 1, maxLength: 250 }).map((a) => a.map((b) => b === 0 ? 1 : b)),
       (tail) => {
