@@ -39,6 +39,8 @@ const OPTIONS = {
   // Only collect the differences between a member's two headers. `readLocalHeader` judges them.
   checkLocalDirectory: false,
   checkLocalFilename: true,
+  // This check would keep every member in memory. `limitOf` already bounds what is unpacked.
+  checkOverlappingEntry: false,
   extractAppendedData: true,
 } as const;
 /** One read of this size serves the headers and data of many small members. */
@@ -59,16 +61,20 @@ const REFUSALS = new Map([
     "it needs a password: unpack it, and import that directory",
   ],
 ]);
-/**
- * Passing this aborted signal makes the library read and check a member's local header, but not its
- * data.
- */
-const BEFORE_DATA = AbortSignal.abort();
-const NEVER_WRITTEN = new WritableStream();
+const HEADER_IS_READ = new Error("the local header has been read");
 const CONTRADICTIONS = [
   zip.WARNING_MISMATCHED_LOCAL_FILE_HEADER_COMPRESSION_METHOD,
   zip.WARNING_MISMATCHED_LOCAL_FILE_HEADER_CRC32_OR_SIZES,
 ];
+
+/**
+ * The library has no call that only reads a member's local header. It initializes the writer after
+ * checking that header and before reading any data, so this writer stops it there.
+ */
+const BEFORE_DATA = {
+  writable: new WritableStream(),
+  init: () => Promise.reject(HEADER_IS_READ),
+};
 
 class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
   #window: { offset: number; bytes: Uint8Array } = { offset: 0, bytes: new Uint8Array(0) };
@@ -211,8 +217,8 @@ function hasOneName({ rawFilename, bitFlag, localDirectory }: zip.FileEntry): bo
  * flags are harmless, because the data is checked against the central directory's size and CRC.
  */
 async function readLocalHeader(entry: zip.FileEntry): Promise<void> {
-  await entry.getData(NEVER_WRITTEN, { passThrough: true, signal: BEFORE_DATA })
-    .catch((e) => e === BEFORE_DATA.reason || Promise.reject(asDamage(e)));
+  await entry.getData(BEFORE_DATA, { passThrough: true, preventClose: true })
+    .catch((e) => e === HEADER_IS_READ || Promise.reject(asDamage(e)));
   const isDamage = ({ reason }: zip.ArchiveWarning) =>
     reason === zip.WARNING_MISMATCHED_LOCAL_FILE_HEADER_FILENAME
       ? !hasOneName(entry)

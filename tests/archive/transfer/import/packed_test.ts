@@ -225,3 +225,9 @@ file.seek(z.filelist[2].header_offset + 30); file.write(b"\x82\xa0"); file.close
   assert.deepEqual(damaged, ["crc", "method", "name"]);
   assert.deepEqual(Object.keys(belowRoot(rig.listing())).sort(), ["dir", "dir/slash", "flag", "é"]);
 });
+
+Deno.test("a zip file may list one member's data twice", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(zipOf('add("a"); z.filelist.append(z.filelist[0])'));
+  assert.deepEqual(await rig.import("x.zip"), []);
+});
