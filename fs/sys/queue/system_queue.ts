@@ -16,6 +16,7 @@ import { type DeviceQueue, type IoMethod, writeAndFlush } from "../../io/device_
 import { DeviceError, transferError } from "../../io/errors.ts";
 import type { BlockDevice } from "../device.ts";
 import { POLLIN } from "../libc.ts";
+import { PAGE } from "../memory.ts";
 import type { SystemReactor } from "../reactor.ts";
 import { type Depth, depthOf, placesOf, takesDiscards } from "./depth.ts";
 import { answersInMicroseconds, DirectCalls } from "./direct_calls.ts";
@@ -232,7 +233,12 @@ export class SystemQueue implements DeviceQueue {
         this.#reactor.now() - began < QUICK_READ_MS;
       lane.places -= places;
       request.underWay--;
-      if (result !== run.bytes) {
+      const isWrite = kind === "write" || kind === "durable write";
+      if (isWrite && result >= PAGE && result < run.bytes) {
+        // A short count hides its cause, such as a full disk. Writing the rest reports that cause.
+        if (request.runs.length === 0) lane.waiting.unshift(request);
+        request.runs.push(restOf(run, result - result % PAGE));
+      } else if (result !== run.bytes) {
         dev.gate?.noteFailure();
         request.failure ??= failureOf(dev, kind, run, result);
       }
@@ -258,6 +264,17 @@ function failureOf(dev: BlockDevice, kind: TransferKind, run: Run, result: numbe
   return kind === "flush"
     ? new DeviceError(dev.name, `flush failed: ${why}`, errno)
     : transferError(dev.name, { what: kind, bytes: run.bytes, off: run.off }, why, errno);
+}
+
+/** Returns `run` without its first `skipped` bytes. */
+function restOf(run: Run, skipped: number): Run {
+  const bufs: Uint8Array[] = [];
+  let left = skipped;
+  for (const buf of run.bufs) {
+    if (left < buf.length) bufs.push(buf.subarray(left));
+    left = Math.max(0, left - buf.length);
+  }
+  return { bufs, off: run.off + skipped, bytes: run.bytes - skipped };
 }
 
 const bytesOf = (pieces: readonly Piece[]): number => pieces.reduce((n, p) => n + p.buf.length, 0);

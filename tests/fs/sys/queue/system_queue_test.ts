@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { ENOLINK } from "../../../../format/errno.ts";
+import { execFileSync } from "node:child_process";
+import { EIO, ENOLINK, ENOSPC } from "../../../../format/errno.ts";
 import { IO_METHODS, type IoMethod } from "../../../../fs/io/device_queue.ts";
 import { Gate } from "../../../../fs/io/gate.ts";
 import { MemDevice } from "../../../../fs/io/memory_device.ts";
@@ -11,7 +12,7 @@ import { answersInMicroseconds, DirectCalls } from "../../../../fs/sys/queue/dir
 import { SystemQueue } from "../../../../fs/sys/queue/system_queue.ts";
 import { SystemReactor } from "../../../../fs/sys/reactor.ts";
 import { loopDevice } from "../../../helpers/loop.ts";
-import { testUnless, whyNoFlushCounts } from "../../../helpers/needs.ts";
+import { testUnless, whyNoFlushCounts, whyNoTmpfs } from "../../../helpers/needs.ts";
 
 const SIZE = 16 << 20;
 
@@ -33,6 +34,32 @@ async function withQueueOf(path: string, method: IoMethod, use: Use) {
     dev.close();
   }
 }
+
+/** Uses an image on a filesystem that has room for 100 KiB of it, until `grow` is called. */
+async function withSmallHost(
+  method: IoMethod,
+  use: (queue: SystemQueue, gate: Gate, grow: () => void) => Promise<void>,
+) {
+  const host = Deno.makeTempDirSync(), path = `${host}/image`;
+  execFileSync("mount", ["-t", "tmpfs", "-o", "size=100k", "none", host]);
+  try {
+    Deno.writeTextFileSync(path, "");
+    Deno.truncateSync(path, SIZE);
+    const grow = () => void execFileSync("mount", ["-o", `remount,size=${SIZE}`, host]);
+    await withQueueOf(path, method, (queue, gate) => use(queue, gate, grow));
+  } finally {
+    execFileSync("umount", ["-l", host]);
+    Deno.removeSync(host);
+  }
+}
+
+/** Adjacent pieces, in which every block differs from the others. */
+const adjacent = ({ dev }: SystemQueue) =>
+  [0, 1, 2, 3].map((i) => {
+    const buf = dev.allocBuffer(65536), off = i * buf.length;
+    for (let at = 0; at < buf.length; at += 4096) buf.fill(1 + (off + at) / 4096, at);
+    return { buf, off };
+  });
 
 /** More than are ever in flight, none beside another. */
 const scattered = ({ dev }: SystemQueue) =>
@@ -123,7 +150,33 @@ for (const method of IO_METHODS) {
     },
   );
 
+  testUnless(
+    whyNoTmpfs(),
+    `${method}: a write that fits only in part fails with the error of the rest`,
+    () =>
+      withSmallHost(method, async (queue, gate) => {
+        // Another thread's errno cannot be read (threads.ts).
+        const usesThreads = !queue.writesDirectly && `${queue}`.includes("written by threads");
+        await assert.rejects(queue.write(adjacent(queue)), { errno: usesThreads ? EIO : ENOSPC });
+        assert.ok(!gate.hasWritesInFlight);
+      }),
+  );
+
   if (method === "auto") continue;
+  testUnless(
+    whyNoTmpfs(),
+    `${method}: the rest of a short write lands in its place`,
+    () =>
+      withSmallHost(method, async (queue, gate, grow) => {
+        const pieces = adjacent(queue), wanted = Buffer.concat(pieces.map(({ buf }) => buf));
+        const endWrite = gate.endWrite.bind(gate);
+        gate.endWrite = () => (endWrite(), grow());
+        await queue.write(pieces);
+        const found = Deno.readFileSync(queue.dev.name).subarray(0, wanted.length);
+        assert.equal(Buffer.compare(found, wanted), 0);
+      }),
+  );
+
   Deno.test(`${method}: a closed gate stops the writes that wait, and counts the others`, () =>
     withQueue(method, async (queue, gate) => {
       const pieces = scattered(queue), written = queue.write(pieces);
