@@ -1,13 +1,14 @@
 /** The directory target and the spool. */
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { existsSync, readdirSync } from "node:fs";
 import { DirectoryTarget } from "../../../../archive/stored/targets/directory.ts";
 import { DirectorySpool } from "../../../../archive/stored/targets/spool.ts";
 import { sourceOf } from "../../../../archive/base/target.ts";
 import { systemWallClock } from "../../../../archive/host/wall_clock.ts";
 import { testUnless, whyNoExt4, whyNoTmpfs } from "../../../helpers/needs.ts";
+import { until } from "../../../helpers/volume.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
 
 /** A temporary directory; `mount` mounts something on its `m`. */
@@ -15,12 +16,19 @@ function place(mount?: string) {
   const dir = Deno.makeTempDirSync({ prefix: "scoutfs-target-" });
   const sh = (script: string) =>
     execFileSync("sh", ["-ec", script], { cwd: dir, encoding: "utf8" });
+  /** A target closes its files in the background, so its mount stays busy for a moment after a call. */
+  const shWhenIdle = (script: string) =>
+    until(() => {
+      const { status, stderr } = spawnSync("sh", ["-ec", `LC_ALL=C ${script}`], { cwd: dir });
+      if (status !== 0) assert.match(`${stderr}`, /is busy/);
+      return status === 0;
+    }, "the target to close its files");
   if (mount) sh(`mkdir m; ${mount} m`);
   const remove = () => {
     if (mount) sh("umount -l m");
     Deno.removeSync(dir, { recursive: true });
   };
-  return { root: `${dir}/m/root`, sh, [Symbol.dispose]: remove };
+  return { root: `${dir}/m/root`, sh, shWhenIdle, [Symbol.dispose]: remove };
 }
 
 const EXT4 = "truncate -s 128M image; mkfs.ext4 -q -b 4096 image; mount -o loop image";
@@ -64,7 +72,7 @@ testUnless(whyNoTmpfs(), "a directory's refusal says what helps", async () => {
   await assert.rejects(target.prepare(), /Not a directory; directory must name/);
   at.sh("rm m/root");
   await assert.rejects(target.prepare(), /No space left.*; make room/);
-  at.sh("mount -o remount,ro m");
+  await at.shWhenIdle("mount -o remount,ro m");
   await assert.rejects(target.prepare(), /Read-only.*; mount it for writing/);
 });
 
@@ -266,7 +274,8 @@ testUnless(whyNoExt4(), "a pack whose inode is damaged is still listed by its na
   const key = "packs/ab/ab00000007000000.tar";
   await target.prepare();
   await target.store(key, small);
-  at.sh(`umount m; debugfs -wR 'clri /root/${key}' image 2>&1; mount -o loop image m`);
+  await at.shWhenIdle("umount m");
+  at.sh(`debugfs -wR 'clri /root/${key}' image 2>&1; mount -o loop image m`);
   assert.throws(() => Deno.lstatSync(`${at.root}/${key}`), /Structure needs cleaning|Bad message/);
   assert.deepEqual(await Array.fromAsync(target.list(key)), [key]);
 });
