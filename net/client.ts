@@ -17,7 +17,8 @@
  *   farewell. This happens when our device is a copy of a volume, since the copy still names the
  *   original's server. A commit from the copy would destroy the original.
  * - A mount whose mounted-client item is gone without its farewell has been fenced and reclaimed,
- *   and closes its gate. It checks this while it has no server, and after a device has failed.
+ *   and closes its gate. It checks this while it tries to connect to a leader, and after a device
+ *   has failed.
  */
 
 import { FormatError } from "../format/bytes.ts";
@@ -66,7 +67,10 @@ const WATCH_MS = 500;
  * mounted-client item (cluster H13).
  */
 const FAREWELL_POLL_MS = 1_000;
-/** While the client has no server, it checks this often whether it has been reclaimed. */
+/**
+ * While the client tries to connect to a leader, it checks this often whether it has been
+ * reclaimed.
+ */
 const RECLAIM_POLL_MS = 1_000;
 
 export interface ClientEnv {

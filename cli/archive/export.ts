@@ -48,7 +48,10 @@ async function requireOutsideTargets({ targets }: Config, path: string): Promise
   }
 }
 
-/** Recognizes a target by its label, since another mount can give the target another path. */
+/**
+ * Throws if `path` lies in a directory target. Recognizes the target by its label, since another
+ * mount can give the target another path.
+ */
 function requireNoLabelAbove(path: string): void {
   for (let dir = realPathOfNew(resolve(path));; dir = dirname(dir)) {
     if (exists(join(dir, LABELS.key(1))) && exists(join(dir, "packs"))) {

@@ -1,7 +1,7 @@
 /**
- * Writes a daemon's log to standard error without ever waiting for its reader. A journal on a failing
- * disk, a container's log driver or a paused terminal would otherwise stop the whole daemon, and with
- * it every program that needs a mount or offline data.
+ * Writes a daemon's log to standard error without ever waiting for its reader. A journal on a
+ * failing disk, a container's log driver or a paused terminal would otherwise stop the whole
+ * daemon, and with it every program that needs a mount or offline data.
  *
  * Invariants:
  * - While the reader keeps up, a line is written before `add` returns.
@@ -62,7 +62,10 @@ export class LogQueue {
   }
 }
 
-/** Returns how many bytes are dealt with. A reader that is gone must not end a daemon. */
+/**
+ * Returns how many bytes were written. If the write fails, all bytes count as written, because a
+ * reader that is gone must not end a daemon.
+ */
 function writeSome(bytes: Uint8Array): number {
   try {
     return Deno.stderr.writeSync(bytes.subarray(0, WRITE_BYTES));

@@ -1,7 +1,8 @@
 /**
- * Finds the environment in which the leader would run its fence command, for `scoutfs fenced --test`
- * and `--check`. An administrator's shell has more than a service does, such as HOME, a cloud
- * profile or an ssh agent. A command that needs those would pass the test, and fail when it is needed.
+ * Finds the environment in which the leader would run its fence command, for
+ * `scoutfs fenced --test` and `--check`. An administrator's shell has variables that a service
+ * lacks, such as HOME, a cloud profile or an ssh agent. A command that needs those would pass the
+ * test, and fail when it is needed.
  */
 
 import { readFile } from "../../fs/sys/host_record.ts";

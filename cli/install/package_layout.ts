@@ -8,12 +8,17 @@
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 
-/** The part of `deno.lock` that lists npm packages. A key is NAME@VERSION, and may end in _PEERS. */
+/**
+ * The part of `deno.lock` that lists npm packages. A key is NAME@VERSION, and may end in _PEERS.
+ */
 export interface Lock {
   readonly npm: Readonly<Record<string, LockedPackage>>;
 }
 
-/** Names a dependency without its version if the lock file has only one version of it. */
+/**
+ * A package in the lock file. It names a dependency without a version if the lock file has only one
+ * version of that dependency.
+ */
 interface LockedPackage {
   readonly dependencies?: readonly string[];
   readonly optionalDependencies?: readonly string[];
@@ -43,7 +48,10 @@ function findInLock(lock: Lock, wanted: string): LockedPackage & { name: string;
   return { ...lock.npm[key], name, version };
 }
 
-/** Lists `dependencies` and all that they need. A package precedes those in its own folder. */
+/**
+ * Lists `dependencies` and all that they need. Each package comes before the packages that are
+ * nested in its folder.
+ */
 export function layOutPackages(
   dependencies: Readonly<Record<string, string>>,
   lock: Lock,

@@ -15,8 +15,8 @@ import { noteForRestart } from "./restart_note.ts";
 import type { WorkerContext } from "./worker.ts";
 
 /**
- * Repeats a failed read, to tell a bad sector from a lost path. Only the sector is damage. After a
- * lost path, the mount must be started again.
+ * Repeats a failed read, to tell a bad sector from a lost path. Only a bad sector counts as damage.
+ * Damage prevents a restart of the mount, and after a lost path the mount must be started again.
  */
 function isBadSector({ device: path, offset, bytes }: UnreadableError): boolean {
   try {

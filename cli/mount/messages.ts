@@ -120,7 +120,8 @@ export type ToServer =
   /** From main: stop accepting probes for good (Server.retire). */
   | { do: "retire" }
   /**
-   * From the quorum worker: these members' disk heartbeats have stopped. The rids are hexadecimal.
+   * From the quorum worker: the lapses of all other members that write disk heartbeats, after a
+   * successful round. A healthy member's lapse is 0. The rids are hexadecimal.
    */
   | { do: "noteLapses"; lapses: { rid: string; ms: number }[] }
   /** The answer to "callRoll". */

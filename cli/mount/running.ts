@@ -179,8 +179,9 @@ export class RunningMount {
       // If writes are still in flight, keep the records, as after kill -9. Only the end of the
       // process then proves that the mount has stopped.
       if (isQuiet) this.#publication.close();
-      // No later mount of this host will vouch for this one. The next leader would restart the host
-      // and meet the same damage, and the hosts would take turns at that for ever.
+      // A mount that damage has ended is not started again, so it must vouch for its own end.
+      // Otherwise the next leader would fence this host with a restart and then meet the same
+      // damage, and the hosts would restart each other for ever.
       if (isQuiet && this.#failed && this.#isDamaged) {
         await vouchFor(this.#guarded, [this.#rid], this.#log);
       }

@@ -19,8 +19,8 @@ const missingDevices = ({ meta, data }: Definition): string[] =>
     .map((name) => `the mount waits for the device ${name}: attach it, or correct its name`);
 
 /**
- * Says what systemd is busy with, if it has yet to start `unit`. `jobs` is the output of
- * `systemctl list-jobs --no-legend`. A host that boots without its network cable waits like that.
+ * Says which units systemd waits for, if it has yet to start `unit`. That happens when a host boots
+ * without its network cable. `jobs` is the output of `systemctl list-jobs --no-legend`.
  */
 export function awaitedUnits(unit: string, jobs: string): string[] {
   const rows = jobs.split("\n").map((line) => line.trim().split(/\s+/));

@@ -1,7 +1,8 @@
 /**
  * Lets a command start without reading the code of all other commands. At every start, the runtime
  * reads each file that it can reach through imports with a literal path, even through dynamic
- * imports that never run. The files that declare commands therefore name each command's code so:
+ * imports that never run. The files that declare commands therefore load each command's code like
+ * this:
  *
  *     const lazy = lazyImports(import.meta);
  *     const loadDf = lazy<typeof import("./df.ts")>("./df.ts");
@@ -9,8 +10,8 @@
  * The runtime follows neither path. The type checker and tests/house follow the first one, and
  * tests/house checks that both are the same. packaging/compile.ts includes every file.
  *
- * Invariant: `lazy` is used only to choose the command, before its work begins. A missing permission
- * therefore never ends a command halfway.
+ * Invariant: `lazy` is used only to choose the command, before its work begins. A missing
+ * permission to read the program's files therefore never ends a command halfway.
  */
 
 const PROGRAM = new URL("../..", import.meta.url);

@@ -144,9 +144,9 @@ export class DataCache {
   // ---- a request: `begin`, any number of `read`s, `finish` ----
 
   /**
-   * Begins a request, after which earlier windows must not be used. The chunks of data that is read
-   * only once are reused first. So are those of data that the reader caches itself, but only on a
-   * slow device, which needs the memory for reading ahead.
+   * Begins a request, after which earlier windows must not be used. If the request's data is read
+   * only once, its chunks will be reused before others. That also holds if the reader caches the
+   * data itself, but only on a slow device, which needs the memory for reading ahead.
    */
   begin(use: DataUse = "repeated"): void {
     const isSpent = use === "once" || use === "cachedByReader" && !this.#queue.isQuick;

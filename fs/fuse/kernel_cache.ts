@@ -323,7 +323,9 @@ export class KernelCache {
     return this.mayBeDirty(ino) ? this.#awaitStores(ino, dropped) : dropped;
   }
 
-  /** Flushes all pages of the file except the last one of a WRITE, which the kernel may keep locked. */
+  /**
+   * Flushes all pages of the file except the last one of a WRITE, which the kernel may keep locked.
+   */
   flushAround(ino: number, offset: number, length: number): Promise<unknown> | null {
     const { from, to } = this.#pagesOf(offset + length - 1, 1), after = this.flush(ino, to);
     return after === null || from === 0 ? after : Promise.all([after, this.flush(ino, 0, from)]);

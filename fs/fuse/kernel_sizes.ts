@@ -48,7 +48,10 @@ const TELL_MS = 10,
  * ignores our reply if anything else has happened to the inode meanwhile.
  */
 const MAX_PROBES = 100;
-/** A READ tries less often, because a write that makes the kernel ignore us may wait for its pages. */
+/**
+ * The most such lookups before a READ is answered. They are fewer, because the write that makes the
+ * kernel ignore our reply may be waiting for the READ's pages.
+ */
 const MAX_PROBES_OF_READ = 5;
 /** After these requests the kernel sets the size of their inode itself. */
 const RESIZING = [abi.WRITE, abi.SETATTR, abi.FALLOCATE, abi.OPEN];
@@ -76,7 +79,10 @@ class Doubt {
    * it before and after a wait.
    */
   reasons = 0;
-  /** Set when an append has begun beyond the file's end. The next append would do the same. */
+  /**
+   * Set when the kernel has sent an append with an offset beyond the file's true end. The kernel's
+   * size then stays too large, so the next append would have such an offset too.
+   */
   hasAppendsBeyondEnd = false;
   /**
    * The running lookup that is to lower the size, or null. `since` bounds the sizes that the kernel
@@ -311,8 +317,8 @@ export class KernelSizes {
 
   /**
    * Lowers the kernel's size before a READ of pages gets a short answer that ends at `end`. Returns
-   * null if that size cannot be larger. The kernel often ignores that a short answer ends the file,
-   * and then gives programs zeros up to its own size.
+   * null if the kernel's size cannot exceed `end`. The kernel often fails to take a short answer as
+   * the end of the file, and then gives programs zeros up to its own size.
    */
   beforeShortFill(ino: number, end: number): Promise<void> | null {
     const mayBeLarger = () => (this.#doubts.get(ino)?.bounds.most ?? 0) > end;
@@ -522,8 +528,8 @@ export class KernelSizes {
     }
     const probe = await this.probes.start(ino);
     if (probe === null) return null;
-    // The lookup that changes the size then waits for the file's locked pages. Of two lookups, the
-    // other one has nothing to change, and so reports the size at once.
+    // If the file has locked pages, start a second lookup. Whichever lookup changes the kernel's
+    // size waits for those pages. The other has nothing to change, and reports the size at once.
     const second = this.cache.hasLockedPages(ino) ? await this.probes.start(ino) : null;
     let size: number | null = null;
     const seen = Promise.race([probe.size, (second ?? probe).size]).then((s) => void (size = s));

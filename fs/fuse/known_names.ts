@@ -1,8 +1,8 @@
 /**
  * Records the names under which the kernel caches inodes, so that it can be told to forget them.
  * The volume cannot supply a name that another node has removed. The names of directories are
- * needed after a move (name_handlers.ts). Those of other files are needed only before Linux 6.18,
- * which cannot be told to forget an inode (kept_orphans.ts).
+ * needed after a move (name_handlers.ts). The names of other files are needed only on kernels
+ * before Linux 6.18, because these kernels cannot be told to forget an inode (kept_orphans.ts).
  *
  * Invariant: a name that is recorded for an inode leads to no other inode in the kernel.
  */
@@ -21,7 +21,10 @@ export interface KnownName {
   readonly name: Uint8Array;
 }
 
-/** Every lookup calls this. Spreading the name into the call would take almost twice as long. */
+/**
+ * Lookups call this often. Spreading the name into `String.fromCharCode` would take almost twice as
+ * long as `Reflect.apply`.
+ */
 const keyOf = (dir: number, name: Uint8Array): string =>
   `${dir}/${Reflect.apply(String.fromCharCode, null, name)}`;
 
@@ -33,12 +36,19 @@ function nameOf(key: string): KnownName {
 export class KnownNames {
   readonly #inos = new Map<string, number>();
   readonly #keys = new Map<number, string[]>();
-  /** The number of recorded names in each directory. Names in other directories need no key. */
+  /**
+   * The number of recorded names in each directory. If a directory has none, no key needs to be
+   * built to remove one of its names.
+   */
   readonly #counts = new Map<number, number>();
 
   constructor(private readonly kernel: Pick<KernelFeatures, "prunes">) {}
 
-  /** Records that the kernel's name leads to `ino`, or to nothing if `ino` is 0. */
+  /**
+   * Records that the kernel's name leads to `ino`, or to nothing if `ino` is 0. If the kernel can
+   * be told to forget inodes, only a directory's name is recorded. Any other name then only removes
+   * the earlier record of that name.
+   */
   set(dir: number, name: Uint8Array, ino: number, isDirectory = false): void {
     const recorded = isDirectory || !this.kernel.prunes ? ino : 0;
     if (recorded !== 0 || this.#counts.has(dir)) this.#set(keyOf(dir, name), recorded);

@@ -6,8 +6,8 @@
  * can be late by a second. If another mount changes the size meanwhile, the late thread undoes what
  * kernel_sizes.ts has told the kernel. So once the mount loses the file's lock, such an answer is
  * *contested* for a while, and kernel_sizes.ts checks the size anew before each open or file lock.
- * The late thread also discards the pages beyond its size, even dirty ones. So kernel_sizes.ts first
- * waits for that thread (`untilApplied`).
+ * The late thread also discards the pages beyond its size, even dirty ones. So kernel_sizes.ts
+ * first waits for that thread (`untilApplied`).
  */
 
 import { INODE_GROUP_SIZE } from "../../format/constants.ts";
@@ -85,7 +85,10 @@ export class LateSizes {
     return Promise.all(answers.map((answer) => answer.applied ??= this.#passInodeLock(answer.ino)));
   }
 
-  /** The thread of a SETATTR or a LINK holds the inode's lock until it has applied our answer. */
+  /**
+   * Waits until the kernel's lock of the inode has been free once. The thread of a SETATTR or a
+   * LINK holds that lock until it has applied our answer.
+   */
   async #passInodeLock(ino: number): Promise<void> {
     let hasPassed = false;
     // Do not wait while a parked request holds the lock, since it may be waiting for our caller.

@@ -32,7 +32,10 @@ import { decodeRdev, O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { handleFor, isWriter } from "./writer_opens.ts";
 
 const O_EXCL = 0o200;
-/** The longest wait for the kernel to drop a name. Our caller may hold the lock that this needs. */
+/**
+ * The longest wait for the kernel to drop a name. The drop needs the kernel's lock of the
+ * directory, which the program that waits for our answer may hold.
+ */
 const MAX_DROP_MS = 1000;
 
 export function nameHandlers(context: ServeContext, known: KnownNames, table: HandlerTable): void {
@@ -170,9 +173,10 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
 
 /**
  * Answers a LOOKUP. If another mount has moved a directory, the kernel must take its cached entry
- * out of the old parent. It does not wait for that parent's lock: it fails with ESTALE, and repeats
- * the lookup once. So before we answer a second lookup of the new name, we have the kernel drop the
- * old name, for which it does wait. If the first lookup has succeeded, the old name is already gone.
+ * out of the old parent. If that parent is locked, the kernel does not wait: it fails with ESTALE,
+ * and repeats the lookup once. So before we answer a second lookup of the new name, we tell the
+ * kernel to drop the old name. That drop does wait for the parent's lock. If the first lookup has
+ * succeeded, the old name is already gone.
  */
 function lookUpName(
   context: ServeContext,

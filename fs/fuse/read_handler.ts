@@ -92,7 +92,8 @@ function fillPages(context: ServeContext, req: FuseRequest, rq: ReadRequest): An
     change = cache.changeOf(ino, range);
     return mode = cache.fillMode(ino);
   };
-  // A short answer waits until the kernel knows where the file ends, once for each end found.
+  // Hold a short answer back until the kernel knows where the file ends. The data is then read
+  // again, and waits again only if the file ends still earlier.
   let toldEnd = Infinity;
   const obstacle = () => {
     const end = offset + req.parts.length;

@@ -15,8 +15,8 @@ import type { Remounts } from "./remounts.ts";
 import { PROBES } from "./size_probes.ts";
 
 /**
- * A shell script that looks up paths, and fails silently unless it finds them all. It runs as a
- * process, since it may block on any directory.
+ * A shell script that looks up paths, and exits with status 1 and no message if one is not found.
+ * It runs as a process, since it may block on any directory.
  */
 const LOOK_UP = `status=0
   for path do

@@ -4,9 +4,10 @@
  * statx(2) on a name in `.scoutfs/size` that leads to the file, and thereby also reads the size
  * that the kernel has then.
  *
- * A lookup does not help while programs append to the file without a pause, because each append
- * brings back the size at which it began. The thread then calls utimensat(2) on such a name, which
- * takes its turn among the appends. We change nothing for that call, and answer with the true size.
+ * A lookup does not help while programs append to the file without a pause, because after each
+ * append the kernel computes its size from the old size at which that append began. The thread then
+ * calls utimensat(2) on such a name, which the kernel runs between two appends. We change nothing
+ * for that call, and answer with the true size.
  *
  * Invariant: a name is random and leads to its file once, so it gives nobody else access.
  */
@@ -47,7 +48,10 @@ interface Probe {
 
 export class SizeProbes {
   readonly #probes = new Map<string, Probe>();
-  /** The running calls of `setBetweenWrites`, by inode. Its random time identifies each SETATTR. */
+  /**
+   * The running calls of `setBetweenWrites`, by inode. Each call sets a random `atime`, by which
+   * its SETATTR is recognized.
+   */
   readonly #touches = new Map<number, { atime: Time; done: Promise<void> }>();
   readonly #warnings = new Set<string>();
 

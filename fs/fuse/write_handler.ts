@@ -103,7 +103,7 @@ function writeDirectly(context: ServeContext, req: FuseRequest, w: Write): Answe
 
 /**
  * Writes all of the data, or throws the error that prevents it, such as ENOSPC. A short count would
- * hide that error, because the kernel turns it into EIO if the write is asynchronous.
+ * hide that error, because the kernel turns a short count into EIO if the write is asynchronous.
  */
 function writeWhole(context: ServeContext, w: Write): number | Promise<number> {
   const rest = async (done: number): Promise<number> => {

@@ -9,8 +9,9 @@
  * suspended, it can wake up with an expired lease. The first thread that then checks the gate looks
  * for another leader, and closes the gate if there is one.
  *
- * A device that fails may have been cut off to fence this mount, and its path may be restored later.
- * After any failure of a device, each thread therefore runs its `fenceChecks` before it writes again.
+ * A device that fails may have been cut off to fence this mount, and its path may be restored
+ * later. After any failure of a device, each thread therefore runs its `fenceChecks` before it
+ * writes again.
  */
 
 import { ENOLINK } from "../../format/errno.ts";

@@ -222,7 +222,10 @@ export type WaitOp = "read" | "write" | "change_size";
 /** Selects some of the programs that wait for one block. */
 export interface WaiterFilter {
   readonly op: WaitOp;
-  /** Mounts of version 0.4 or older, and those of the kernel module, select all users. */
+  /**
+   * Selects only this user's calls. Mounts of version 0.4 or older, and those of the kernel module,
+   * ignore this field and select all users.
+   */
   readonly uid?: number;
 }
 

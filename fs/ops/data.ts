@@ -374,8 +374,8 @@ async function writeRest(
 }
 
 /**
- * Runs one operation of a write. Returns the bytes written, which can be none, or what has to happen
- * before it can write.
+ * Runs one operation of a write. Returns the bytes written, or what has to happen before it can
+ * write. Returns 0 if it has only raised the file's version (overwrite.ts).
  */
 function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): PieceResult {
   const isAnswered = rq.pageWrite || rq.deferred !== undefined;

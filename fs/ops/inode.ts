@@ -198,7 +198,8 @@ export function gatherUpdate(
   }
   assert(op.hold(hold) === t, "the transaction changed within one run");
   for (const { h, dataSeq } of updates) {
-    // This is true whether or not the operation applies, so it may be noted while gathering.
+    // Note the inode's committed version. It is the same whether or not the operation applies, so
+    // it may be noted while gathering.
     const isFirstChange = dataSeq && !h.isNew && h.dataSeq !== t;
     if (isFirstChange) fs.committedVersions.note(t, h.ino, h.inode);
   }

@@ -22,8 +22,9 @@ import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
 import { findXattr } from "./xattr_items.ts";
 
 /**
- * Whether a write at `pos` can change stored bytes. A write at the file's end can, if an uncommitted
- * truncate has cut the last block short: the bytes behind the cut still belong to the committed file.
+ * Whether a write at `pos` can change stored bytes. A write at the file's end can, if an
+ * uncommitted truncate has cut the last block short: the bytes behind the cut still belong to the
+ * committed file.
  */
 export function isOverwrite(fs: Fs, { ino, inode: { size } }: InodeHandle, pos: number): boolean {
   if (pos < size) return true;
@@ -31,13 +32,15 @@ export function isOverwrite(fs: Fs, { ino, inode: { size } }: InodeHandle, pos: 
 }
 
 /**
- * Call this while gathering, and only if the whole file is online: offline blocks cannot be staged
- * for a version without a copy. It suspends if a commit has to come first. "version raised" means
- * that it has used up the operation, which the caller must end and then run again. `hold` is the
- * caller's own, so that a change without space fails before the version is raised.
+ * Makes sure that the file's committed version has no copy, by raising the version and committing
+ * if necessary. Call this while gathering, and only if the whole file is online: offline blocks
+ * cannot be staged for a version without a copy. It suspends the operation if a commit has to come
+ * first. "version raised" means that it has applied the operation, which the caller must end and
+ * then run again. `hold` is the hold that the caller's change needs, so that a change without space
+ * fails before the version is raised.
  *
- * After "ready", the apply phase may call `fs.committedVersions.forget`. That spares the file's
- * later overwrites in this transaction the search for attributes.
+ * After "ready", the apply phase may call `fs.committedVersions.forget`. The file's later
+ * overwrites in this transaction then need not search its attributes for a copy.
  */
 export function prepareOverwrite(
   op: Op,
@@ -61,7 +64,9 @@ export function prepareOverwrite(
   return "ready";
 }
 
-/** Whether the archive would take this version's contents from a pack or from an import's source. */
+/**
+ * Whether the archive would take this version's contents from a pack or from an import's source.
+ */
 function hasCopy(op: Op, fs: Fs, { ino, lock }: InodeHandle, version: bigint): boolean {
   const has = (text: string) => {
     const name = bytesOfText(text);

@@ -205,9 +205,9 @@ export class Placement {
 }
 
 /**
- * Returns a test of whether the file is likely to be written again: it is still open, or it is a log
- * that programs open for each append. The last blocks of other files, such as those that tar has
- * extracted, would each occupy a whole chunk of the clean cache for nothing.
+ * Returns a test of whether the file is likely to be written again: it is still open, or it is a
+ * log that programs open for each append. The last blocks of other files, such as those that tar
+ * has extracted, would each occupy a whole chunk of the clean cache for nothing.
  */
 const expectsWrites = ({ refs }: Fs, ino: number, isAppend: boolean) => (): boolean =>
   isAppend || refs.openCount(ino) > 0;

@@ -1,5 +1,5 @@
 /**
- * The values that calls of the C library take and leave: strings, addresses, flags and errno.
+ * The values that calls of the C library take and return: strings, addresses, flags and errno.
  * libc.ts exports them too. They have a file of their own because binding the functions of libc.ts
  * takes a tenth of a short command's time, and fs/live needs none of those functions.
  */

@@ -45,11 +45,12 @@ function work(w: BigInt64Array, port: { postMessage(result: number): void }): vo
 /** ORDER is the index of the word after the call's number and arguments. It holds CALL or END. */
 const ORDER = 7, CALL = 1n, END = -1n;
 /**
- * The word at AWAITED is 1 while the caller blocks for the result. Whichever side resets it decides
- * whether the caller takes the result from the word at RESULT, or gets it in a message.
+ * The word at AWAITED is 1 while the caller blocks for the result. If the thread resets that word
+ * first, the caller takes the result from the word at RESULT. If the caller stops waiting and
+ * resets it first, the thread sends the result in a message.
  */
 const AWAITED = 8, RESULT = 9;
-/** `callInThreadBriefly` blocks for this long. */
+/** `callInThreadBriefly` blocks for at most this long. */
 const BRIEF_MS = 1;
 const SOURCE = `import { parentPort, workerData } from "node:worker_threads";
 (${work})(workerData, parentPort);`;
@@ -160,8 +161,8 @@ export const callInThread: SystemCalls = (name, args) =>
   });
 
 /**
- * Like `callInThread`, but blocks the event loop for a moment. That makes a quick call several times
- * cheaper, and suits a program that makes many calls one after another.
+ * Like `callInThread`, but blocks the event loop for a moment. That makes a quick call several
+ * times cheaper, and suits a program that makes many calls one after another.
  */
 export const callInThreadBriefly: SystemCalls = (name, args) =>
   idle.length === 0

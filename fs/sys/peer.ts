@@ -1,5 +1,6 @@
 /**
- * Finds the process, user and groups of a Unix socket's peer, as the kernel recorded them at connect time.
+ * Finds the process, user and groups of a Unix socket's peer, as the kernel recorded them at
+ * connect time.
  */
 
 import { libc, sysError } from "./libc.ts";
@@ -13,7 +14,7 @@ function numbersOf(fd: number, option: number, most: number): Uint32Array {
   return numbers.subarray(0, bytes[0] / numbers.BYTES_PER_ELEMENT);
 }
 
-/** Returns 0 if the peer is in another pid namespace. */
+/** Returns the peer's pid, or 0 if that process is not visible in our pid namespace. */
 export const peerPidOf = (fd: number): number => numbersOf(fd, SO_PEERCRED, 3)[0];
 
 export function peerOf(fd: number): { uid: number; gids: number[] } {

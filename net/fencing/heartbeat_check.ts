@@ -4,8 +4,9 @@
  * list of power controllers was not. The server would then reuse the blocks of a running mount.
  *
  * Invariant: a success is not passed on while we see the member's disk heartbeats. A dead host's
- * heartbeats have stopped long before, so its fencing is not delayed. The agent's word stands only
- * for a mount that writes no disk heartbeats. While our own rounds fail, the request stays pending.
+ * heartbeats have stopped long before, so its fencing is not delayed. A success is passed on
+ * unchecked only for a mount that writes no disk heartbeats, or that uses `fence=scsi`. While our
+ * own rounds fail, the request stays pending.
  */
 
 import type { Lapse } from "../quorum/disk_heartbeat.ts";

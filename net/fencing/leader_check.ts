@@ -1,10 +1,10 @@
 /**
- * Keeps a leader from fencing once another member has been elected. After a split, the old leader and
- * the new one each want to fence the other, and could both be switched off. They hear nothing of each
- * other, so the old leader looks for a later election on the device (cluster §32.12).
+ * Keeps a leader from fencing once another member has been elected. After a split, the old leader
+ * and the new one each want to fence the other, and could both be switched off. They hear nothing
+ * of each other, so the old leader looks for a later election on the device (cluster §32.12).
  *
- * Invariant: the agents get a request only after a read of the device has shown no later leader. That
- * read is repeated for as long as the request is pending.
+ * Invariant: the agents get a request only after a read of the device has shown no later leader.
+ * That read is repeated for as long as the request is pending.
  */
 
 import { QUORUM_EVENT_ELECT } from "../../format/constants.ts";
@@ -16,13 +16,14 @@ import type { FenceAgent, FenceRequest } from "./requests.ts";
 
 const CHECK_MS = 500;
 /**
- * How long one of two members waits between its election and fencing the old leader. In this time the
- * old leader notices the election, and an order that it has already given takes effect.
+ * In a cluster of two members, how long the new leader waits between its election and fencing the
+ * old leader. In this time the old leader notices the election, and any fencing that it has already
+ * begun takes effect.
  */
 const OLD_LEADER_STOPS_MS = 3_000;
 /**
- * The member with the higher address waits this much longer. Two hosts may each lead one volume, and
- * would otherwise fence each other at the same moment.
+ * The member with the higher address waits this much longer. Two hosts may each lead one volume,
+ * and would otherwise fence each other at the same moment.
  */
 const HIGHER_ADDRESS_MS = 5_000;
 

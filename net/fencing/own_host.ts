@@ -23,8 +23,8 @@ export const isOwnHost = (ip: string): boolean =>
   !ip.startsWith("127.") && Deno.networkInterfaces().some(({ address }) => address === ip);
 
 /**
- * Keeps requests for the address of this member's slot from `agent`. `isOwnHost` misses that address
- * while the cable is out, because the host's network manager then removes it.
+ * Wraps `agent`, so that it gets no request to fence the address of this member's slot. `isOwnHost`
+ * misses that address while the cable is out, because the host's network manager then removes it.
  */
 export const exceptFor = (ownAddr: number, agent: FenceAgent): FenceAgent => ({
   publish(request, answer) {

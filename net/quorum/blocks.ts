@@ -188,8 +188,8 @@ export function isReplaced(records: readonly SlotRecord[], slot: number, rid: bi
 }
 
 /**
- * A quorum block has a bad sector if so many reads of it fail, and the super block can be read after
- * each. One failure does not tell, because a lost path may have come back just after it.
+ * A quorum block has a bad sector if this many reads of it fail, and the super block can be read
+ * after each. One failure is no proof, because a lost path may have come back just after it.
  */
 export const BAD_SECTOR_READS = 2;
 

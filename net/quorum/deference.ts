@@ -1,15 +1,15 @@
 /**
  * Decides when a member leaves an election to the others, for the quorum service (service.ts).
  *
- * A member whose server has failed waits a moment, so that another member can win. Two members whose
- * network is split need more than that, because either can elect itself, and both could then be
- * switched off. They go by each other's disk heartbeats (cluster §32.12):
+ * A member whose server has failed waits a moment, so that another member can win. Two members
+ * whose network is split need more than that, because either can elect itself, and both could then
+ * be switched off. Each therefore decides by the other's disk heartbeats (cluster §32.12):
  *
- * - A member that has heard nobody since it mounted may just have been fenced, or have booted before
- *   its switch. It first reads the other's block. It defers to a live leader, and for a while to a
- *   live member in a lower slot, which is about to lead.
- * - A member whose server has ended has probably failed to fence. It defers to a live leader, so that
- *   the two never fence at once, and it first leaves the other member time to stand.
+ * - A member that has heard nobody since it mounted may just have been fenced, or have booted
+ *   before its switch. It first reads the other's block. It defers to a live leader, and for a
+ *   while to a live member in a lower slot, which is about to lead.
+ * - A member whose server has ended has probably failed to fence. It defers to a live leader, so
+ *   that the two never fence at once, and it first leaves the other member time to stand.
  */
 
 import { DISK_HEARTBEAT_MS, type DiskHeartbeat } from "./disk_heartbeat.ts";
@@ -17,8 +17,9 @@ import { DISK_HEARTBEAT_MS, type DiskHeartbeat } from "./disk_heartbeat.ts";
 /** How long a leader whose server has failed stays out of elections. */
 const YIELD_MS = 2_000;
 /**
- * How long it stays out if the only other member is alive, but is not heard. In this time that member
- * reads of our STOP on the device and is elected, and we read of its election.
+ * How long a leader whose server has failed stays out of elections if the only other member is
+ * alive, but is not heard. In this time that member reads of our STOP on the device and is elected,
+ * and we read of its election.
  */
 const UNHEARD_YIELD_MS = 4 * DISK_HEARTBEAT_MS;
 

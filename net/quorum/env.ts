@@ -72,7 +72,10 @@ export interface QuorumEnv extends Access {
   readonly onRejected?: (why: FsError) => void;
   /** Called when the service has closed the gate, because a later server has fenced this mount. */
   readonly onFenced?: () => void;
-  /** Delays before an earlier leader is fenced. By default there is no delay. */
+  /**
+   * Delays before an earlier leader is fenced. By default there are none, apart from the delay
+   * between two members (`fenceDelayMs`).
+   */
   readonly grace?: Grace;
   /** Returns the state of this mount's server, for `scoutfs status`. */
   readonly report?: () => Promise<Report>;

@@ -18,7 +18,7 @@ export interface ServerControl {
    * Starts the server for `term`, without waiting. `inherited` lists earlier leaders of our own
    * slot that are not known to be fenced. The server must fence them as well as the leaders that
    * the device shows. It may first wait up to `graceMs` for other hosts to prove that their mounts
-   * are dead.
+   * are dead, or for a living leader to notice the election and stop.
    */
   start(term: number, inherited: readonly bigint[], graceMs?: number): void;
   /** Begins to stop; no effect when down or stopping. */

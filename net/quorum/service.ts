@@ -319,7 +319,9 @@ export class QuorumService {
     this.#replaceLapsedLeader();
   }
 
-  /** If the leader has lost its device, shortens our wait for its heartbeats to an election timeout. */
+  /**
+   * If the leader has lost its device, shortens our wait for its heartbeats to an election timeout.
+   */
   #replaceLapsedLeader(): void {
     const { reactor, log } = this.#env, quorum = this.#quorum!, slot = this.#leader.slot;
     if (this.#phase !== "running" || this.role !== "follower" || !this.#hasLostDevice(slot)) return;

@@ -1,6 +1,6 @@
 /**
- * The UDP socket of a member's quorum service (service.ts). It encodes the messages that the service
- * sends, and keeps the record of traffic for the control file `quorum/status`.
+ * The UDP socket of a member's quorum service (service.ts). It encodes the messages that the
+ * service sends, and keeps the record of traffic for the control file `quorum/status`.
  *
  * Invariant: nothing is sent once the socket or the gate is closed.
  */

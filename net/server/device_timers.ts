@@ -1,7 +1,8 @@
 /**
- * Timers for a server's wait for missing mounts (term.ts). They do not run while the metadata device
- * is away, because a mount must read the server's address there before it can connect. A pause of
- * the array would otherwise use up the time of a healthy mount, and the server would fence it.
+ * Timers for a server's wait for missing mounts (term.ts). They do not run while the metadata
+ * device is away, because a mount must read the server's address there before it can connect. A
+ * pause of the array would otherwise use up the time of a healthy mount, and the server would fence
+ * it.
  *
  * Invariant: a timer fires only after a successful read. It still fires on a device that is slow.
  */
@@ -12,7 +13,7 @@ import { FsError } from "../../fs/io/errors.ts";
 
 /** A timer reads the device this often. */
 const STEP_MS = 1_000;
-/** A read counts as waiting time up to this length. */
+/** At most this much of a read's duration counts towards a timer. */
 const READ_MS = 500;
 
 export class DeviceTimers {

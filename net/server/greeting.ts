@@ -1,4 +1,6 @@
-/** Decodes a client's greeting, and encodes the server's response to it (cluster §13), for term.ts. */
+/**
+ * Decodes a client's greeting, and encodes the server's response to it (cluster §13), for term.ts.
+ */
 
 import { FormatError } from "../../format/bytes.ts";
 import { ridText } from "../../format/mount_name.ts";

@@ -117,8 +117,8 @@ export class HealthWatch {
 
   /**
    * Called after a round of the leader's disk heartbeats (net/quorum/disk_heartbeat.ts), with the
-   * members that have stopped writing theirs. The call shows that the device works for the leader now.
-   * That may change, so the lapses are not kept for later.
+   * members that have stopped writing theirs. The call shows that the device works for the leader
+   * now. That may change, so the lapses are not kept for later.
    */
   noteLapses(lapses: readonly Lapse[]): void {
     for (const watched of this.#all.values()) {

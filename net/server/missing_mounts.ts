@@ -91,9 +91,9 @@ export class MissingMounts {
   }
 
   /**
-   * True if another mount at the address of the new mount `rid` is missing, and not known to be dead.
-   * Fencing that mount may restart the host. If the new mount had joined, it would then have to be
-   * fenced too, and so on for ever.
+   * True if another mount at the address of the new mount `rid` is missing, and not known to be
+   * dead. Fencing that mount may restart the host. If the new mount had joined, it would then have
+   * to be fenced too, and so on for ever.
    */
   mayFenceHostOf(rid: bigint, addr: number): boolean {
     const { store, knownDead, fences } = this.env;
@@ -118,7 +118,10 @@ export class MissingMounts {
     this.#armRecheck();
   }
 
-  /** Drops the client's connection, and has its mount fenced. */
+  /**
+   * Drops the client's connection, and has its mount fenced unless it has sent its farewell. The
+   * mount that runs this server is left to `#ownMountIsMissing` instead.
+   */
   giveUp(client: ServerClient): void {
     // A mount sends its farewell only after its last write, so it then needs no fencing.
     const harmless = this.term.farewells.waits(client.rid);
@@ -130,8 +133,8 @@ export class MissingMounts {
 
   /**
    * Handles the absence of the mount that runs this server, as when the host has lost its address.
-   * That mount is alive, and is never fenced. Another member should lead, if there is one. Otherwise
-   * the server keeps waiting.
+   * That mount is alive, and is never fenced. Another member should lead, if there is one.
+   * Otherwise the server keeps waiting.
    */
   #ownMountIsMissing(): void {
     const { slots, fatal } = this.env;

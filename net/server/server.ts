@@ -89,7 +89,10 @@ export interface ServerEnv extends Access, GiverEnv {
   readonly keepaliveMs: number;
   /** Mount option `evict_timeout_ms`. Without it, nobody is evicted. */
   readonly evictMs?: () => number;
-  /** Mount option `quorum_device_timeout_ms`. Without it, a server whose commits fail stays. */
+  /**
+   * Mount option `quorum_device_timeout_ms`. Without it, a server keeps running even if its commits
+   * fail.
+   */
   readonly deviceTimeoutMs?: (() => number) | undefined;
   /** Opens the store. `superBuf` is a private copy of the super block, read after fencing. */
   readonly openStore: (superBuf: Uint8Array, hooks: StoreHooks) => ServerStore;
@@ -397,8 +400,9 @@ export class Server implements ServerControl {
   /**
    * Returns the earlier leaders that have not recorded STOP, after waiting for them. A healthy
    * leader that has just learned of its replacement gets time to stop, so that it need not be
-   * fenced. The host of a dead leader gets `graceMs` to prove the death. A leader with `fence=scsi`
-   * gets no such grace, because fencing it does not harm its host.
+   * fenced. The host of a dead leader gets `graceMs` to prove the death, and a leader that cannot
+   * hear us gets that time to find our election on the device. A leader with `fence=scsi` gets no
+   * such grace, because fencing it does not harm its host.
    */
   async #unstopped(blocks: SmallBlocks, term: number, graceMs: number): Promise<PreviousLeader[]> {
     const { reactor, slots, slot, rid } = this.#env;
@@ -422,8 +426,8 @@ export class Server implements ServerControl {
   }
 
   /**
-   * Closes the gate if a later server has come up while our store is open. We have recorded no STOP,
-   * so that server has fenced this mount. Throws DeviceError if the device cannot be read.
+   * Closes the gate if a later server has come up while our store is open. We have recorded no
+   * STOP, so that server has fenced this mount. Throws DeviceError if the device cannot be read.
    */
   #endIfSucceeded(): void {
     if (this.#store === null) return;

@@ -33,7 +33,7 @@ export interface ServerStore {
    * (transactions-and-logs §13.4).
    */
   readonly reservedMetaBlocks: number;
-  /** Whether the device has failed the latest commit. */
+  /** Whether the latest commit has failed with a device error. */
   readonly hasCommitFailed: boolean;
 
   /**

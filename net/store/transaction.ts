@@ -160,7 +160,7 @@ export class StoreCore {
   mountedCount = 0;
   /** Server commits written since opening. */
   commits = 0;
-  /** Whether the device has failed the latest commit. */
+  /** Whether the latest commit has failed with a device error. */
   hasCommitFailed = false;
   watcher: TransactionWatcher = { arrive() {}, opened() {} };
   /** The damage that has stopped merging, or null. The next server tries to merge again. */

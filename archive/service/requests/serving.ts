@@ -144,7 +144,8 @@ export class Serving {
         signal: this.dependencies.signal,
         isHeld: keepMs > 0,
         termsOf: (file) => this.#termsOf(file),
-        // The next round records why the file is gone, or finds that it was cancelled.
+        // If the stager skips a file, run another round. That round records why the file is gone,
+        // or finds that it was cancelled.
         onSkipped: () => tally.needsCheck = true,
         onUnreadable: async (nr, failure) => {
           this.dependencies.tell(failure);
@@ -246,7 +247,11 @@ export class Serving {
     return offline;
   }
 
-  /** Sets the holds of some entries of `part`, and returns the state of their files by inode. */
+  /**
+   * Surveys the files of `entries`, which belong to `part`, and sets their holds. While the request
+   * has an owner, a small offline file gets its hold only when it is staged. Returns the surveyed
+   * files by inode number.
+   */
   async #surveyAndHold(agent: Agent, part: RequestPart, entries: readonly RequestEntry[]) {
     const found = new Map<number, SurveyedFile | FsError>();
     const find = async (some: readonly { ino: number }[]) => {

@@ -44,8 +44,9 @@ const TYPES = [S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK];
 
 /**
  * An attribute that exists only in records. It says that the stamp has the file's version number,
- * but may describe other contents (see `trustedStamp`). A record has no data_seq that could show
- * this. Every version of this program drops the archive's attributes when it restores a file.
+ * but may describe other contents (see `trustedStamp`). A reader cannot find that out by itself,
+ * because a record has no data_seq. The attribute never reaches a volume, since every version of
+ * this program drops the archive's attributes when it restores a file.
  */
 const UNCONFIRMED = "scoutfs.hide.archive.unconfirmed";
 

@@ -1,6 +1,7 @@
 /**
  * Creates the reader of an import source from the source's stored address. Every command that opens
- * the archive loads this file, so it must not import the listings of open.ts, which only `import` uses.
+ * the archive loads this file, so it must not import the listings of open.ts, which only `import`
+ * uses.
  */
 
 import type { ArchiveEnv } from "../../base/env.ts";

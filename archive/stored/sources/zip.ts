@@ -39,7 +39,8 @@ const OPTIONS = {
   // Only collect the differences between a member's two headers. `readLocalHeader` judges them.
   checkLocalDirectory: false,
   checkLocalFilename: true,
-  // This check would keep every member in memory. `limitOf` already bounds what is unpacked.
+  // The check for overlapping members would keep every member in memory. `limitOf` (packed.ts)
+  // already bounds how much is unpacked.
   checkOverlappingEntry: false,
   extractAppendedData: true,
 } as const;
@@ -68,8 +69,8 @@ const CONTRADICTIONS = [
 ];
 
 /**
- * The library has no call that only reads a member's local header. It initializes the writer after
- * checking that header and before reading any data, so this writer stops it there.
+ * A writer that makes the library stop after a member's local header, since no call reads only that
+ * header. The library calls `init` after checking the header, and before reading any data.
  */
 const BEFORE_DATA = {
   writable: new WritableStream(),

@@ -34,9 +34,9 @@ export interface Item {
   /** The pieces of the contents. Null for a file that has no copy of any version. */
   readonly pieces: readonly Piece[] | null;
   /**
-   * The record that was asked for. It is set only if that record's contents have no copy. The item
-   * then holds earlier contents, which come from the same file, or from an earlier file with its
-   * name.
+   * The record that was asked for. It is set only if that record's contents have no copy, or only
+   * one whose stamp is unconfirmed. The item then holds earlier contents, which come from the same
+   * file, or from an earlier file with its name.
    */
   readonly wanted?: InodeRecord;
 }
@@ -66,9 +66,9 @@ function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
 }
 
 /**
- * Makes up an mtime for contents whose own is not known. With the mtime of the later contents,
- * `rsync` or a repeated export would take them for those. Two seconds are the coarsest step in which
- * filesystems keep times.
+ * Makes up an earlier mtime for earlier contents whose true mtime is unknown. If they kept the
+ * mtime of the later contents, `rsync` or a repeated export would mistake them for the later
+ * contents. Two seconds are the coarsest step in which filesystems keep times.
  */
 function backdated(record: InodeRecord): InodeRecord {
   const [sec, nsec] = record.mtime;
@@ -131,7 +131,8 @@ function recordOfStamped(item: Item, all: readonly InodeRecord[]): InodeRecord |
     stamp?.size === item.record.size && !contradict(stamp.pieces, pieces)
   );
   if (first < 0) return undefined;
-  // A record with a lower number has kept the stamp from before the numbers started over.
+  // If the record's version is lower than its stamp's, the stamp is left from before the numbers
+  // started over. The search then begins one record earlier.
   let at = versionOf(all[first]) < version ? first - 1 : first;
   while (at > 0 && versionOf(all[at]) > version && !startsOver(all[at - 1], all[at])) at--;
   const hasOtherStamp = at !== first && stamps[at] !== null;
@@ -334,7 +335,8 @@ export class Inventory implements Disposable {
   /**
    * Finds contents through a stamp in this record or in another record of the inode. If no stamp is
    * for the record's own contents, the result can hold another version. If the only stamp with the
-   * record's version number is unconfirmed, it counts as earlier contents, and `wanted` is set.
+   * record's version number is unconfirmed, that stamp is taken to describe earlier contents, and
+   * the result has `wanted`.
    */
   #stamped(era: number, record: InodeRecord): Item | null {
     if (record.size === 0) return { record, pieces: [] };

@@ -39,9 +39,9 @@ const stateOf = ({ crtime, mtime, version, size }: InodeRecord): string =>
   `${crtime} ${mtime} ${version} ${size}`;
 
 /**
- * Returns what to plan when `item` replaces a provisional item. A copy is never given up for an item
- * without one. If the result is only a substitute for the latest contents, it has `wanted`, so that
- * the restore reports them as missing.
+ * Returns what to plan when `item` replaces a provisional item. Contents that have a copy are never
+ * replaced by contents that have none. If the result is only a substitute for the latest contents,
+ * it has `wanted`, so that the restore reports the latest contents as missing.
  */
 function replacing(provisional: Item, item: Item): Item {
   const { record, pieces } = provisional, latest = item.wanted ?? item.record;

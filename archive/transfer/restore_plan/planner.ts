@@ -166,7 +166,9 @@ class EraPlanner {
       this.#history.points.at(point.nr + 1)?.era === era;
   }
 
-  /** The time of the era's last fork, or 0 if it has none. Finding it reads all the era's points. */
+  /**
+   * The time of the era's last fork, or 0 if it has none. Finding it reads all the era's points.
+   */
   get #forkedAt(): number {
     const { points } = this.#history;
     return this.#knownForkedAt ??= points.ofEra(this.era).filter(({ isFork }) => isFork)
@@ -288,10 +290,11 @@ class EraPlanner {
   }
 
   /**
-   * Whether a rollback to a snapshot has undone this version, which is later than the point's. No
-   * target notices a rollback if no point was written since the snapshot. The only sign is that
-   * later points lack the version. Two must lack it, because one can miss a recent commit, and the
-   * second must have begun after the version's pack was closed.
+   * Whether a rollback to a snapshot has undone `version`, which is higher than the version that
+   * the point records. No target notices a rollback if no point was written since the snapshot. The
+   * only sign is that later points lack the version. Two points must lack it, because a single
+   * point can miss a recent commit. The second point must have begun after the version's pack was
+   * closed.
    */
   #wasUndone(version: PackedVersion): boolean {
     const point = this.point!, before = this.#history.points.at(point.nr - 1)!, { time } = version;
@@ -300,7 +303,10 @@ class EraPlanner {
       time > this.#forkedAt;
   }
 
-  /** Chooses the contents for a record of the point, and tells of a version that was undone. */
+  /**
+   * Chooses the contents for a record of the point, and reports a later version that a rollback has
+   * undone.
+   */
   async #itemOf(record: InodeRecord, path: string): Promise<Item> {
     const { inventory, tell } = this.options, undone: number[] = [];
     const mayBeLater = !this.#livesOn(record);

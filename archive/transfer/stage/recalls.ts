@@ -20,8 +20,8 @@ import type { ScheduleRead } from "../read/fetch.ts";
 
 const POLL_MS = 50;
 /**
- * The most polls for which a pass over a cartridge collects reads before it starts. It starts
- * earlier if no read has arrived during one poll.
+ * The most polls for which a pass over a cartridge collects reads, before it starts or while it
+ * waits for more reads. It goes on earlier if no read has arrived during one poll.
  */
 const GATHER_POLLS = 200;
 /**

@@ -1,13 +1,14 @@
 /**
  * Stages small files in runs. A *run* is a series of files that lie side by side in one pack. A run
  * needs only one request to the target, which matters because buckets bill each request, and one
- * call to the mount. On tape it takes one turn (recalls.ts), and in a cold class it orders one thaw.
+ * call to the mount. On tape it takes one turn (recalls.ts), and in a cold class it orders one
+ * thaw.
  *
  * Invariants:
  * - No byte is staged before its file's checksum was checked.
- * - A file that fails drops out of its run. The caller retries it as a run of one, for which all
- *   copies are searched. So a longer run fails no file, and a wrong checksum in it marks no copy as
- *   bad.
+ * - A file that fails drops out of its run. Unless it has to wait for a thaw, the caller retries it
+ *   as a run of one, for which all copies are searched. So a longer run fails no file, and a wrong
+ *   checksum in it marks no copy as bad.
  */
 
 import { MAX_BATCH_FILE_BYTES } from "../../../format/ioctl_batch.ts";
@@ -30,7 +31,7 @@ import type { Room } from "../space/room.ts";
 
 export const RUN_FILES = 512;
 const RUN_BYTES = 2 << 20;
-/** One for each run that a user can have in progress (scheduler.ts). */
+/** Keeps one buffer for each run that a user can have in progress (scheduler.ts). */
 const buffers = new SpareBuffers(16);
 /**
  * The largest gap between two files of a run. It is large enough for a file's tar headers, but not
@@ -164,7 +165,8 @@ async function read(
   };
   const bytes = await new PackReader(copies, run[0].rule?.copies)
     .read({ id, record: await copies.records.get(id) }, readCopy)
-    // A read error, such as a bad sector, may spare most files. They must not wait for a thaw.
+    // After a read error, such as a bad sector, most files may still be readable from that copy. So
+    // return no files, rather than make them all wait for the thaw of another copy.
     .catch((e: unknown) => hasReadError && isColdFailure(e) ? null : Promise.reject(e));
   if (bytes === null) return checked;
   for (const file of run) {

@@ -52,8 +52,9 @@ export class StageScheduler {
   /**
    * Like `run`, for a task that reads several files at once. `startRest` must start a task for each
    * file that is left, and resolve when these tasks have ended or wait for a cartridge. A turn on
-   * tape lasts until then, so that the same sweep serves these files. If other reads wait between
-   * the files, `stage` is skipped: only file by file can the tape serve them all in order.
+   * tape lasts until then, so that the same sweep serves these files. If another queued read lies
+   * between the files on the tape, `stage` is skipped. The files are then read one by one, so that
+   * the tape need not go back for that read.
    */
   runTogether(
     claimant: Claimant,
@@ -102,7 +103,8 @@ export async function outcomeOfStaging(
   // The mount answers EINVAL, not ESTALE, if a change has made the file shorter.
   const isStale = failure.errno === ESTALE || failure.errno === EINVAL;
   const changed = isStale ? await changedInode(agent, file) : null;
-  // A patient caller looks at the file again by itself.
+  // A file that was changed or deleted needs no staging any more, unless its new contents are
+  // offline. A caller with `isPatient` finds that out by itself, since it looks at the file again.
   if (changed !== null && changed.offlineBlocks > 0 && !isPatient) {
     return outcome(file, "later", "it was changed meanwhile, and its new contents are offline");
   }

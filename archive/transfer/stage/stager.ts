@@ -109,9 +109,9 @@ export class Stager {
   }
 
   /**
-   * Stages several small files with one request, and returns the outcomes of those that are left.
-   * If the pack is cold, they all wait for one thaw. After any other failure, they are tried one by
-   * one.
+   * Stages several small files with one request, and returns the outcomes of the files that this
+   * request did not stage. If the pack is cold, these files all wait for one thaw. After any other
+   * failure, they are tried one by one.
    */
   async #fetchRun(
     agent: Agent,

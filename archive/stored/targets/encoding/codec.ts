@@ -58,7 +58,8 @@ export function copyOverlap(part: Uint8Array, at: number, into: Uint8Array, offs
 
 /**
  * Decodes the blocks from `first` up to, but excluding, `end`. `bytes` must contain exactly these
- * blocks. The blocks share one buffer, so only the last block stays valid after the next is read.
+ * blocks. The decoded blocks share one buffer, so each is valid only until the caller asks for the
+ * next. The last block stays valid.
  */
 export async function* decodeBlocks(
   layout: ObjectLayout,

@@ -48,8 +48,8 @@ const rawFrameBytes = (size: number): number =>
 const LEAST_SAVING = 1 / 64;
 const SAMPLES = 32, SAMPLE_BYTES = 1024;
 /**
- * How many frames of an object are read and compressed at once. One more than there are processors
- * keeps all of them busy while a finished frame is spooled.
+ * How many frames of an object are read and compressed at once. It is one for each processor, up to
+ * four, and one more that keeps them busy while a finished frame is spooled.
  */
 const FRAMES_AT_ONCE = Math.min(4, navigator.hardwareConcurrency) + 1;
 

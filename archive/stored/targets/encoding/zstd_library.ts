@@ -13,7 +13,9 @@ const LEVEL = 1;
  * input's size.
  */
 const MOST_WINDOW_LOG = 23;
-/** Smaller data is compressed in this thread, since another thread would cost more than it saves. */
+/**
+ * Smaller data is compressed in this thread, since another thread would cost more than it saves.
+ */
 const LEAST_THREAD_BYTES = 64 << 10;
 
 export interface ZstdLibrary {

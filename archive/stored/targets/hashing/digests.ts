@@ -33,7 +33,10 @@ const STATE_WORDS = 8, CONTEXT_WORDS = 28;
 /** Reused output buffers. Passing a new small buffer to C takes as long as hashing a kilobyte. */
 const CHECKSUM = Buffer.alloc(32), TAG = Buffer.alloc(16), WRITTEN = new Int32Array(1);
 
-/** Returns memory for a `SHA256_CTX` from the runtime's pool of buffers, for the same reason. */
+/**
+ * Returns memory for a `SHA256_CTX`. It comes from the runtime's pool of buffers, because passing a
+ * new small buffer to C is slow.
+ */
 function newContext(): Uint32Array {
   const { buffer, byteOffset } = Buffer.allocUnsafe(4 * CONTEXT_WORDS);
   return new Uint32Array(buffer, byteOffset, CONTEXT_WORDS);

@@ -106,8 +106,8 @@ export class S3Target implements RemovableTarget {
   }
 
   /**
-   * Aborts the multipart uploads that crashes and failed aborts have left of packs and probes,
-   * because their parts are billed.
+   * Aborts the unfinished multipart uploads of packs and probes, because their parts are billed. A
+   * crash or a failed abort leaves such uploads behind.
    */
   async #sweep(): Promise<void> {
     const { connection } = this, { bucket: Bucket, prefix } = connection.address;

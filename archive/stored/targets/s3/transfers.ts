@@ -1,8 +1,9 @@
 /**
- * Knows whether a bucket's uploads and downloads move. A server can answer every small request while
- * all transfers in one direction hang: behind a wrong MTU, behind a proxy that inspects bodies, or
- * with a stuck disk. The connection's own probe cannot see that. So each direction has a `Liveness`,
- * whose probe transfers data too. upload.ts and download.ts run their waits through this file.
+ * Knows whether a bucket's uploads and downloads move. A server can answer every small request
+ * while all transfers in one direction hang: behind a wrong MTU, behind a proxy that inspects
+ * bodies, or with a stuck disk. The connection's own probe cannot see that. So each direction has a
+ * `Liveness`, whose probe transfers data too. upload.ts and download.ts run their waits through
+ * this file.
  *
  * Invariants:
  * - One stuck pack stops the reading of no other object.
@@ -21,7 +22,9 @@ export const PACKS = "packs/";
 const PROBE_KEY = `${PACKS}probe-upload`;
 /** A transfer of this size needs several full packets, even with jumbo frames. */
 const PROBE_BYTES = 64 << 10;
-/** The probe of uploads is as large as the real bodies, up to this size. Proxies pass small ones. */
+/**
+ * The probe of uploads is as large as the real bodies, up to this size. Proxies pass small ones.
+ */
 const MOST_PROBE_BYTES = 1 << 20;
 /** After an upload has been answered, so many probes are left out. That spares a slow link. */
 const SPARED_PROBES = 2;
@@ -97,7 +100,9 @@ export class Uploads implements Disposable {
     return this.#liveness.refusal() && hanging(this.bucket, "uploads");
   }
 
-  /** Runs a write that carries `bytes` of an object, or none. Aborts `giveUp` if all uploads hang. */
+  /**
+   * Runs a write that carries `bytes` of an object, or none. Aborts `giveUp` if all uploads hang.
+   */
   send<T>(bytes: number, request: (giveUp: AbortSignal) => Promise<T>): Promise<T> {
     const ending = new AbortController();
     this.#probeBytes = Math.max(this.#probeBytes, Math.min(bytes, MOST_PROBE_BYTES));
