@@ -443,3 +443,21 @@ Deno.test("a pack that was opened before an upgrade takes a changed file whole",
   await copier.packs.finish();
   assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y), NO_CATALOG]);
 });
+
+Deno.test("the manual's recipe for tar keeps a file and the directory that took its name", async () => {
+  for (const [older, newer] of [["x", "x/d/f"], ["x/d/f", "x"]]) {
+    for (const sizes of [[9, 9], [9, 2 * PACK], [2 * PACK, 9], [2 * PACK, 2 * PACK]]) {
+      const { y } = await withFile();
+      y.disk.put(older, y.bytes(sizes[0]));
+      await y.run();
+      const olderSum = sumOf(y, older);
+      y.move("x", "moved");
+      y.disk.put(newer, y.bytes(sizes[1]));
+      await y.run();
+      using out = unpacked(y, "mv replaced-* replaced");
+      assert.equal(out.errors, "", `${older} ${sizes}`);
+      assert.equal(out.sumOf(newer), sumOf(y, newer), `${newer} ${sizes}`);
+      assert.equal(out.sumOf(`replaced/${older}`), olderSum, `${older} ${sizes}`);
+    }
+  }
+});
