@@ -31,7 +31,11 @@ const OTHER_METHODS: Readonly<Record<number, string>> = {
   97: "WavPack",
 };
 
-const STORED = 0, DEFLATE = 8, SMALL_BYTES = 1 << 20;
+const STORED = 0, DEFLATE = 8, LZMA = 14, SMALL_BYTES = 1 << 20;
+/** LZMA data in a zip file begins with the encoder's version and settings. */
+const LZMA_HEADER_BYTES = 9;
+/** What follows that header if the member is empty: an end marker, or a stream without one. */
+const EMPTY_LZMA = ["0083fffbffffc0000000", "0000000000"];
 
 type ZipBytes = Pick<Reader<unknown>, "readUint8Array">;
 
@@ -158,12 +162,25 @@ async function* inOneCall(
   yield buffer;
 }
 
+/**
+ * Checks that an LZMA member that is listed as empty has no contents. bsdtar cannot do that, since
+ * it fails on every such member. Python's zipfile writes one for each empty file.
+ */
+async function* emptyLzma(entry: FileEntry, file: ZipBytes): AsyncGenerator<Uint8Array> {
+  const length = Math.min(entry.compressedSize, SMALL_BYTES);
+  const packed = await file.readUint8Array(entry.localDirectory!.dataOffset!, length);
+  const stream = packed.subarray(LZMA_HEADER_BYTES).toHex();
+  if (!EMPTY_LZMA.includes(stream)) throw new UnpackError("wrong size");
+  yield new Uint8Array(0);
+}
+
 function unpacked(entry: FileEntry, file: ZipBytes): AsyncIterable<Uint8Array> {
   const method = entry.compressionMethod, advice = "unpack the zip file, and import that directory";
   if (entry.encrypted) throw new FsError(EINVAL, `it needs a password: ${advice}`);
   const isSmall = Math.max(entry.compressedSize, entry.uncompressedSize) <= SMALL_BYTES;
   if (isSmall && (method === STORED || method === DEFLATE)) return inOneCall(entry, file);
   if (BY_LIBRARY.includes(method)) return fromLibrary(entry, false);
+  if (method === LZMA && entry.uncompressedSize === 0) return emptyLzma(entry, file);
   if (BY_BSDTAR.includes(method)) return outputOf(["bsdtar", "-xOf", "-"], alone(entry));
   const name = OTHER_METHODS[method] ?? method;
   throw new FsError(EINVAL, `its compression method, ${name}, is not supported: ${advice}`);

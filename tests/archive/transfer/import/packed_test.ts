@@ -162,6 +162,18 @@ Deno.test("a bad header casts doubt on earlier members unless the checksum holds
   assert.match(`${await rig.import(await rig.pipe("rotten"), { to: "piped" })}`, /may be damaged/);
 });
 
+Deno.test("a compressed zip member that is listed as empty is imported only if it is empty", async () => {
+  using rig = await ImportRig.begin();
+  for (const method of ["DEFLATED", "BZIP2", "LZMA"]) {
+    rig.sh(zipOf(`add("empty", "", compress_type=Z.ZIP_${method})
+add("full", "abc", compress_type=Z.ZIP_${method}); crc, size = zlib.crc32(b"abc"), z.filelist[1].compress_size
+patch(struct.pack("<III", crc, size, 3), struct.pack("<III", 0, size, 0))`));
+    const problems = await rig.import("x.zip", { to: method });
+    assert.match(problems.join("\n"), /^.*full: it is damaged.*$/, method);
+    assert.deepEqual(Object.keys(belowRoot(rig.listing(method))), ["empty"], method);
+  }
+});
+
 Deno.test("a zip member whose compression has no end is damaged, whatever its CRC says", async () => {
   using rig = await ImportRig.begin();
   // The first bit says that this block is the last.
