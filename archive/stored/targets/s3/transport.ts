@@ -168,6 +168,9 @@ async function sendBy(agent: http.Agent, url: string, outgoing: Outgoing): Promi
   const { body, ...options } = outgoing;
   const reply = await new Promise<http.IncomingMessage>((resolve, reject) => {
     const request = moduleFor(url).request(url, { ...options, agent }, resolve).on("error", reject);
+    // If a reused connection breaks, the runtime repeats the request by itself, but can lose a part
+    // of it and then waits for the reply. Clearing this flag leaves the retry to connection.ts.
+    request.reusedSocket = false;
     if (body instanceof Uint8Array) Readable.from(writesOf(body)).pipe(request);
     else request.end(body ?? undefined);
   });
