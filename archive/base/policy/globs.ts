@@ -5,7 +5,39 @@
 
 import picomatch from "picomatch";
 
-const OPTIONS = { dot: true, flags: "s", noextglob: true, nonegate: true, posix: true };
+const OPTIONS = {
+  dot: true,
+  flags: "s",
+  noextglob: true,
+  nonegate: true,
+  posix: true,
+  // The library's shortcut for simple globs misreads a repeated `$` or `^`.
+  fastpaths: false,
+};
+
+/** An escaped character, a range such as `{1..9}`, or a dot that follows other text in a name. */
+const ESCAPE_RANGE_OR_DOT = /\\.|\{[^{}]*\.\.[^{}]*\}|(?<=[^/])\./gs;
+/** In a regular expression, an escaped character or a set of characters. */
+const ESCAPE_OR_SET = /\\.|\[(?:\\.|[^\]\\])*\]/gs;
+
+/**
+ * Rewrites a match of `ESCAPE_RANGE_OR_DOT`, so that picomatch takes it as git does. The library
+ * would let a dot match any character if the glob has a class such as `[:digit:]`. It would take an
+ * escaped letter such as `\d` for a regular expression, and can hang on a run of backslashes.
+ */
+function literalOf(found: string): string {
+  if (found === "." || found === "\\.") return "\\x2e";
+  return found === "\\\\" ? "\\x5c" : found.replace(/^\\(?=\w)/, "");
+}
+
+/** Compiles a glob. As in git, no set matches a slash, not even `[![:digit:]]` or `[+-9]`. */
+function expressionOf(glob: string): RegExp {
+  const literal = glob.replace(ESCAPE_RANGE_OR_DOT, literalOf);
+  const { source, flags }: RegExp = picomatch.makeRe(literal, OPTIONS);
+  const withinName = (found: string) =>
+    found.startsWith("[") && found !== "[^/]" ? `(?:(?!/)${found})` : found;
+  return new RegExp(source.replace(ESCAPE_OR_SET, withinName), flags);
+}
 
 /**
  * Translates `pattern` into picomatch's syntax. Returns null if the pattern names the volume's
@@ -28,13 +60,13 @@ export function globMatcher(pattern: string, mount: string): (path: string) => b
   if (parsed === null) return () => true;
   const { glob, isOnlyBelow } = parsed;
   const globs = isOnlyBelow ? [`${glob}/**/*`] : [glob, `${glob}/**/*`];
-  const expressions: RegExp[] = globs.map((g) => picomatch.makeRe(g, OPTIONS));
+  const expressions = globs.map(expressionOf);
   return (path) => expressions.some((expression) => expression.test(path));
 }
 
 /**
  * Whether a component of a glob is `**`, or is sure to match exactly one component of a path. Other
- * components of a glob may match a slash, as `[+-9]` does. Or they may be only fragments, such as
+ * components of a glob may match several, as `{**,a}` does. Or they may be only fragments, such as
  * `{a` and `b,c}`, which result from splitting `{a/b,c}` at its slash.
  */
 function isPlain(part: string): boolean {
@@ -57,7 +89,7 @@ export function globAlikeBelow(pattern: string, mount: string): (a: string, b: s
   const parts = parsed.glob.split("/"), odd = parts.findIndex((part) => !isPlain(part));
   const plain = odd < 0 ? parts : parts.slice(0, odd);
   const usesUp = (leading: readonly string[]) => {
-    const expression: RegExp = picomatch.makeRe([...leading, "x"].join("/"), OPTIONS);
+    const expression = expressionOf([...leading, "x"].join("/"));
     return (directory: string) => expression.test(`${directory}/x`);
   };
   const stages = plain.map((_, i) => usesUp(plain.slice(0, i + 1)));

@@ -182,6 +182,22 @@ Deno.test("globs match dot files and any bytes", () => {
   }
 });
 
+Deno.test("classes, sets and escapes in a glob match no more than they do in git", () => {
+  const cases: [string, string[], string[]][] = [
+    ["core.[[:digit:]]*", ["core.47", "d/core.1"], ["core_2.csv", "core/2025/a"]],
+    ["*.tar.[[:digit:]]", ["a.tar.1"], ["a.tar_1", "a_tar.1"]],
+    ["part.{1..3}", ["part.2"], ["part_2", "part.4"]],
+    ["log[![:digit:]]*", ["logs"], ["log1", "log/a"]],
+    ["/$$", ["$$"], ["$"]],
+    ["a[+-9]b", ["a.b", "a1b"], ["a/b"]],
+    [String.raw`run\d`, ["rund"], ["run1"]],
+    [String.raw`a\\.\\\\`, [String.raw`a\.\\`], [String.raw`a\b\\`]],
+  ];
+  for (const [pattern, yes, no] of cases) {
+    assert.deepEqual([...yes, ...no].filter(globMatcher(pattern, "/mnt/vol")), yes, pattern);
+  }
+});
+
 Deno.test("sizes, durations and shares as people write them", () => {
   const all = (read: (text: string) => number | null, texts: string, value: number | null) =>
     texts.split("|").forEach((text) => assert.equal(read(text), value, text));
