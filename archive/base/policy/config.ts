@@ -5,6 +5,7 @@
 
 import * as v from "valibot";
 import { type KeyPath, suggestion, TomlDocument } from "./document.ts";
+import { GlobError } from "./glob_syntax.ts";
 import { globAlikeBelow, globMatcher } from "./globs.ts";
 import type { Policy, Rule } from "./policy.ts";
 import {
@@ -182,12 +183,20 @@ function targetNames(
   return given ?? all;
 }
 
+function matcherOf({ file, mount }: ConfigContext, keyPath: KeyPath, pattern: string) {
+  if (pattern.startsWith("!")) refuse(file, keyPath, "'!' does not negate; use an earlier rule");
+  try {
+    return globMatcher(pattern, mount);
+  } catch (e) {
+    if (e instanceof GlobError) refuse(file, keyPath, e.message);
+    throw e;
+  }
+}
+
 function ruleOf(context: ConfigContext, rule: RuleSettings, nr: number): Rule {
   const { file, mount, uidOf } = context;
   const globs = rule.path?.map((pattern, i) =>
-    pattern.startsWith("!")
-      ? refuse(file, ["rule", nr, "path", i], "'!' does not negate; use an earlier rule")
-      : globMatcher(pattern, mount)
+    matcherOf(context, ["rule", nr, "path", i], pattern)
   );
   const comparisons = rule.path?.map((pattern) => globAlikeBelow(pattern, mount)) ?? [];
   const uids = rule.user?.map((user, i) =>

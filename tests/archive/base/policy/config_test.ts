@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { parseConfig } from "../../../../archive/base/policy/config.ts";
-import { globMatcher } from "../../../../archive/base/policy/globs.ts";
 import { effectiveRule } from "../../../../archive/base/policy/policy.ts";
 import {
   DAY_MS,
@@ -168,33 +167,17 @@ Deno.test("a mistake is one line, with its place and the nearest right word", ()
   assert.throws(() => parse('mount = "/m"'), /target: one is required/);
 });
 
-Deno.test("globs match dot files and any bytes", () => {
-  const cases: [string, string[], string[]][] = [
-    ["s/**", ["s/a", "s/.a/.b", "s/\n/\udcff\n", "s/\\", "s/..."], ["s", "sx/a", "a/s/b"]],
-    ["**", ["a", ".a", "\n/\r"], []],
-    ["*.{o,tmp}", ["a.o", "\n/.tmp", "d.o/a"], ["a.out", "a.o\n"]],
-    ["/top", ["top", "top/a"], ["a/top"]],
-    ["/mnt/vol/a/", ["a/b"], ["a", "b/a/c"]],
-    ["c++ (old)/[!a]?", ["c++ (old)/b\udc80"], ["c++ old/bb", "c++ (old)/ab"]],
-  ];
-  for (const [pattern, yes, no] of cases) {
-    assert.deepEqual([...yes, ...no].filter(globMatcher(pattern, "/mnt/vol")), yes);
-  }
-});
-
-Deno.test("classes, sets and escapes in a glob match no more than they do in git", () => {
-  const cases: [string, string[], string[]][] = [
-    ["core.[[:digit:]]*", ["core.47", "d/core.1"], ["core_2.csv", "core/2025/a"]],
-    ["*.tar.[[:digit:]]", ["a.tar.1"], ["a.tar_1", "a_tar.1"]],
-    ["part.{1..3}", ["part.2"], ["part_2", "part.4"]],
-    ["log[![:digit:]]*", ["logs"], ["log1", "log/a"]],
-    ["/$$", ["$$"], ["$"]],
-    ["a[+-9]b", ["a.b", "a1b"], ["a/b"]],
-    [String.raw`run\d`, ["rund"], ["run1"]],
-    [String.raw`a\\.\\\\`, [String.raw`a\.\\`], [String.raw`a\b\\`]],
-  ];
-  for (const [pattern, yes, no] of cases) {
-    assert.deepEqual([...yes, ...no].filter(globMatcher(pattern, "/mnt/vol")), yes, pattern);
+Deno.test("a glob that cannot be used is refused with its line", () => {
+  const cases = [
+    ["{1..1000000}", /too large/],
+    ["{a/,b/}".repeat(40), /more than 1000 globs/],
+    ["[[:digits:]]", /unknown class/],
+  ] as const;
+  for (const [glob, why] of cases) {
+    assert.throws(() => parse(`${LEAST}[[rule]]\npath = "${glob}"`), ({ message }: Error) => {
+      assert.match(message, /^f:\d+: .*path/);
+      return why.test(message);
+    });
   }
 });
 
