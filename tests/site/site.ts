@@ -24,6 +24,16 @@ const HANG_SECONDS = 300;
 const KILL_MS = 2000;
 /** What systemd says when it has given up waiting for something. */
 export const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
+/**
+ * When a mount's process is gone, systemd at once kills its watchdog, if that shell has not had a
+ * processor yet. Nothing has waited then, and the watchdog has nothing left to do.
+ */
+const WATCHDOG_OF_KILLED_MOUNT =
+  /(scoutfs@\S+): Main process exited, code=killed.*\n.* \1: Killing process \d+ \(sh\) .*/g;
+
+/** Returns the lines of systemd's journal in which it has lost its patience. */
+export const linesOfGivingUp = (journal: string): string[] =>
+  journal.replace(WATCHDOG_OF_KILLED_MOUNT, "").split("\n").filter((line) => GIVEN_UP.test(line));
 
 export class Hang extends Error {}
 
@@ -192,7 +202,7 @@ export class Host {
 
   /** The lines in which its systemd has lost its patience. */
   async givenUp(): Promise<string[]> {
-    return (await this.journal("_PID=1")).split("\n").filter((line) => GIVEN_UP.test(line));
+    return linesOfGivingUp(await this.journal("_PID=1"));
   }
 
   /** Its journal of all boots, also while it is off. */
