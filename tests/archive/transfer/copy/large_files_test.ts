@@ -405,12 +405,13 @@ Deno.test("the manual's recipe for tar gives whole files, after changes, renames
 Deno.test("the recipe for tar keeps a directory that has the name of an earlier large file", async () => {
   const { y } = await withFile();
   await y.run();
+  const earlier = sumOf(y, "big");
   y.remove("big");
   y.disk.put("big/small", y.bytes(10));
   await y.run();
-  using out = unpacked(y);
+  using out = unpacked(y, "mv replaced-* replaced");
   assert.equal(out.sumOf("big/small"), sumOf(y, "big/small"));
-  assert.match(out.errors, /big.*not empty/);
+  assert.deepEqual([out.errors, out.sumOf("replaced/big")], ["", earlier]);
 });
 
 Deno.test("a copy that began before an upgrade ends without tables, and `cat` joins it", async () => {
