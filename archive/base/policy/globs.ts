@@ -15,6 +15,9 @@ const ANY_DIRECTORIES = "(?:[^/]+/)*";
 /** The root may be written as `./` or `/.` too. */
 const ROOT = /^(\.\/|\/\.(\/|$))/;
 
+/** `/**.mov` matches such files at any depth, although git takes it for `/*.mov`. */
+const EXTENSION_AT_ANY_DEPTH = /^\.?\/\*\*((?:\.\w+)+\/?)$/;
+
 /** One of the globs that a pattern's lists make. */
 interface Glob {
   /** The source of a regular expression for each name of the glob, with the slash after it. */
@@ -26,7 +29,7 @@ interface Glob {
 function globsOf(pattern: string, mount: string): Glob[] {
   const globs = expandLists(pattern).map((glob) =>
     `${glob}/`.startsWith(`${mount}/`) ? glob.slice(mount.length) : glob
-  );
+  ).map((glob) => glob.replace(EXTENSION_AT_ANY_DEPTH, "/**/*$1"));
   const startsAtRoot = globs.some((glob) => /\/./s.test(glob));
   return globs.map((glob) => {
     const steps = namesOf(glob.replace(ROOT, "")).filter((name) => name !== "")

@@ -56,6 +56,8 @@ Deno.test("each choice in braces is a glob, and an empty choice is not its direc
     ["{,old/}log", ["log", "old/log"], ["new/log"]],
     ["photos [old]", ["photos [old]/a", "photos o"], ["photos old"]],
     ["/mnt/vol", ["a", "b/c"], []],
+    ["/mnt/vol/**.tar.gz", ["a.tar.gz", "d/e/a.tar.gz"], ["d/a.gz"]],
+    ["{**/raw/**,/lab/**/*.tif}", ["raw/a", "d/raw/a", "lab/a.tif"], ["raw", "a.tif"]],
     ["./a", ["a"], ["b/a"]],
     [".", [], ["a"]],
   ];
