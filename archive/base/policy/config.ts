@@ -216,6 +216,7 @@ function ruleOf(context: ConfigContext, rule: RuleSettings, nr: number): Rule {
       rule.project?.map(String),
     ]),
     usesPath: globs !== undefined,
+    namedMount: rule.path?.some((pattern) => pattern.includes(mount)) ? mount : undefined,
     usesOwner: uids !== undefined || rule.project !== undefined,
     isAlikeBelow: (a, b) => comparisons.every((isAlike) => isAlike(a, b)),
     matches: ({ path, size, uid, project }) =>

@@ -16,6 +16,8 @@ export interface Rule {
   /** The conditions that `matches` tests, as a text that changes whenever they change. */
   readonly conditions: string;
   readonly usesPath: boolean;
+  /** The mount point, if a glob names it. What that glob matches then depends on the mount point. */
+  readonly namedMount?: string | undefined;
   /** Whether the rule has a condition on the user or the project. */
   readonly usesOwner?: boolean;
   /**

@@ -160,6 +160,8 @@ export interface Moment {
  */
 export interface RulesScan {
   readonly key: string;
+  /** Each rule's `namedMount`, which `key` does not cover. Older versions omit this field. */
+  readonly namedMounts?: string | undefined;
   /**
    * The rules' `keep_online` settings, which `key` does not cover. Older versions omit this field
    * and the next two.

@@ -22,7 +22,7 @@ import { changeOne, describeOne } from "./inodes.ts";
 
 const MARK = `${LOCAL_PREFIX}rejudge.`;
 
-export type RulesId = Pick<RulesScan, "key" | "keptOnline">;
+export type RulesId = Pick<RulesScan, "key" | "keptOnline" | "namedMounts">;
 
 /**
  * Returns a hash of the settings that decide which copies a file needs and whether it may be
@@ -39,14 +39,16 @@ async function rulesKey({ policy, home, targets }: Archive): Promise<string> {
 export const rulesId = async (archive: Archive): Promise<RulesId> => ({
   key: await rulesKey(archive),
   keptOnline: archive.policy.rules.map(({ keepOnline }) => keepOnline ?? 0).join(),
+  namedMounts: archive.policy.rules.map(({ namedMount }) => namedMount ?? "").join(),
 });
 
 /**
- * Whether the scan applies these rules. `keptOnline` is ignored if an older version began the scan
- * and did not store it.
+ * Whether the scan applies these rules. `keptOnline` and `namedMounts` are ignored if an older
+ * version began the scan and did not store them.
  */
-export const isOfRules = (scan: RulesScan, { key, keptOnline }: RulesId): boolean =>
-  scan.key === key && (scan.keptOnline ?? keptOnline) === keptOnline;
+export const isOfRules = (scan: RulesScan, { key, keptOnline, namedMounts }: RulesId): boolean =>
+  scan.key === key && (scan.keptOnline ?? keptOnline) === keptOnline &&
+  (scan.namedMounts ?? namedMounts) === namedMounts;
 
 /** Returns the names of the attributes that ask for files to be evaluated again. */
 export async function readMarks({ volume, home }: Archive): Promise<string[]> {

@@ -6,6 +6,7 @@ import { point } from "../../../../archive/agent/upkeep_jobs.ts";
 import { pin } from "../../../../archive/service/requests/pins.ts";
 import { archiveStatus } from "../../../../archive/service/status/status.ts";
 import { verdictOf } from "../../../../archive/service/status/verdict.ts";
+import { parseConfig } from "../../../../archive/base/policy/config.ts";
 import type { Rule } from "../../../../archive/base/policy/policy.ts";
 import { firstMarked, readMarks } from "../../../../archive/stored/state/rules.ts";
 import { agentOf } from "../../../../archive/agent.ts";
@@ -41,6 +42,22 @@ Deno.test("an added target gets the packs as they are, unasked", async () => {
   a.fault = "away";
   await rig.stage();
   for (const file of files) file.reads();
+});
+
+Deno.test("a file that a glob missed under another mount point is copied when that returns", async () => {
+  const rulesAt = (mount: string) => {
+    const text = `mount = "${mount}"\ntarget.a.directory = "/a"\n[[rule]]\npath = "/vol/projects"`;
+    return parseConfig("f", new TextEncoder().encode(text), () => null).policy.rules;
+  };
+  const rig = await Rig.make(["a"], { rules: rulesAt("/vol") });
+  await rig.once();
+  rig.set({ rules: rulesAt("/elsewhere") });
+  const file = rig.file("projects/x");
+  await rig.once();
+  assert.equal(file.stamp(), null);
+  rig.set({ rules: rulesAt("/vol") });
+  await rig.once();
+  assert.notEqual(file.stamp(), null);
 });
 
 Deno.test("`copy` gives the packs to an added target too", async () => {
