@@ -24,6 +24,7 @@ import { isWithin, join, nameOf, parentOf } from "../history/paths.ts";
 import type { RestorePlan } from "./plan.ts";
 import { versionBefore } from "../history/predecessors.ts";
 import type { TellRestoreEvent } from "../history/results.ts";
+import { isCreatedAfter, isRecordedBy } from "../history/since_point.ts";
 
 export const LOST = "lost+found";
 
@@ -256,18 +257,8 @@ class EraPlanner {
     return at === undefined || time <= at && time > (this.point?.time ?? 0);
   };
 
-  /**
-   * For a file that is in a manifest but not in the restore point: whether it was created after the
-   * point, rather than deleted before it.
-   */
-  #isNew({ record: { ino }, pieces, time }: PackedVersion): boolean {
-    const { point } = this, { inventory, at } = this.options;
-    if (point === undefined) return true;
-    if (point.damage !== null && (!point.census || this.#history.isAlive(point, ino))) {
-      return true;
-    }
-    return pieces.some(({ pack }) => inventory.packs.get(pack).since > point.nr) &&
-      (time > point.time || at === undefined && ino > this.#history.highestIno(point));
+  #isNew(version: PackedVersion): boolean {
+    return isCreatedAfter(this.options.inventory, this.point, version, this.options.at);
   }
 
   /**
@@ -368,10 +359,8 @@ class EraPlanner {
       this.#history.holders(before.era, path).some(({ ino }) => ino === record.ino);
   }
 
-  /** Whether this point or an earlier one records this very file, and not just its inode number. */
-  #isRecorded({ record: { ino, crtime }, hasCrtime }: PackedVersion): boolean {
-    const records = this.#history.recordsOf(this.era, ino, this.point?.nr ?? -1);
-    return records.some((record) => !hasCrtime || `${record.crtime}` === `${crtime}`);
+  #isRecorded(version: PackedVersion): boolean {
+    return isRecordedBy(this.#history, this.point, version);
   }
 
   async #addTree(point: Point, record: InodeRecord, path: string): Promise<void> {

@@ -88,6 +88,22 @@ function overwrite(path: string) {
   fs.utimesSync(path, atime, mtime);
 }
 
+/** Moves `moved` aside, has a new file copied at `trial`, and then undoes both. */
+const triedOut = (moved: string, trial: string, refusal: RegExp): Case => async (card, rig) => {
+  const { disk } = rig;
+  disk.rename(disk.at(moved), disk.at("aside"));
+  await rig.copy({}, [rig.file(trial).ino]);
+  disk.rename(disk.at(moved), disk.at("discarded"));
+  disk.rename(disk.at("aside"), disk.at(moved));
+  assert.match(await card.compare(), refusal);
+  await rig.once();
+  assert.equal(await card.compare(), "receipt");
+  // The old copy is no reason to refuse a path that has merely changed since the new point.
+  disk.rename(disk.at(moved), disk.at("aside"));
+  disk.rename(disk.at("aside"), disk.at(moved));
+  assert.equal(await card.compare(), "receipt");
+};
+
 allClear<Case>("compare: equal", cardTest, {
   nothing: {
     "a disk below the top is not mounted": refusedAfter(
@@ -123,6 +139,35 @@ allClear<Case>("compare: equal", cardTest, {
       assert.match(await card.compare(), /^one unsafe: no restore point on b has it yet/);
       await rig.once();
       assert.equal(await card.compare(), "receipt");
+    },
+    "another file is copied under the name of a file that is moved aside and back": triedOut(
+      "shoot/one",
+      "shoot/one",
+      /^one unsafe: no restore point on a has it yet$/,
+    ),
+    "another file is copied under its path while its folder is moved aside": triedOut(
+      "shoot/sub",
+      "shoot/sub/two",
+      /^sub.two unsafe: no restore point/,
+    ),
+    "a file is copied under the name of a folder that is moved aside and back": triedOut(
+      "shoot/sub",
+      "shoot/sub",
+      /^sub.two unsafe: no restore point/m,
+    ),
+    "a folder is copied under the name of a file that is moved aside and back": triedOut(
+      "shoot/one",
+      "shoot/one/below",
+      /^one unsafe: no restore point on a has it yet$/,
+    ),
+    async "only one target has the restore point at which a file was moved aside"(card, rig) {
+      const { disk } = rig;
+      disk.rename(disk.at("shoot/one"), disk.at("aside"));
+      rig.places.b.fault = "away";
+      await rig.once();
+      rig.places.b.fault = null;
+      disk.rename(disk.at("aside"), disk.at("shoot/one"));
+      assert.match(await card.compare(), /^one unsafe: no restore point/);
     },
     async "a file gets a second name in its folder"(card, { disk }) {
       disk.link(disk.lookup(disk.at("shoot/one"))!, disk.at("shoot/again"));
