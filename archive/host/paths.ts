@@ -10,6 +10,7 @@ import { EISDIR, EXDEV } from "../../format/errno.ts";
 import { O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { openFile } from "../../fs/live/file.ts";
+import { coverOf, type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
 import { exists, realPath, resolvePath } from "../../fs/sys/paths.ts";
 import type { CommandContext } from "./context.ts";
 import type { HostEnv } from "./env.ts";
@@ -52,16 +53,34 @@ export async function namedInodes(
 const outside = (path: string, mount: string): FsError =>
   new FsError(EXDEV, `'${path}' is not in the volume at ${mount}`);
 
+/** A mount that shows the volume's directory `root` at `target`. */
+type View = Pick<MountEntry, "target" | "root">;
+
+/** Caches the views, because a list may have millions of paths. */
+const knownViews = new WeakMap<Config, readonly View[]>();
+
+/** Returns the configured mount, followed by the bind mounts of the volume, the latest first. */
+function viewsOf(config: Config): readonly View[] {
+  return knownViews.getOrInsertComputed(config, () => {
+    const mount = realPath(config.mount), table = mountTable();
+    const own = table.findLast(({ target }) => target === mount);
+    const isBound = (entry: MountEntry) =>
+      own?.root === "/" && entry.device === own.device && coverOf(entry, table) === undefined;
+    return [{ target: mount, root: "/" }, ...table.filter(isBound).reverse()];
+  });
+}
+
 /**
- * Returns `path` relative to `mount`, or null if it is outside. Symbolic links are followed only
- * until the path enters the mount, because the links in the volume may have been different at a
- * restore point.
+ * Returns `path` relative to the volume's root, or null if it is outside. Symbolic links are
+ * followed only until the path enters the volume, because the links in the volume may have been
+ * different at a restore point.
  */
-function below(mount: string, path: string): string | null {
-  const parent = path === "/" ? null : below(mount, dirname(path));
+function below(views: readonly View[], path: string): string | null {
+  const parent = path === "/" ? null : below(views, dirname(path));
   if (parent !== null) return parent === "" ? basename(path) : `${parent}/${basename(path)}`;
-  const real = realPath(path);
-  return `${real}/`.startsWith(`${mount}/`) ? real.slice(mount.length + 1) : null;
+  const real = realPath(path),
+    view = views.find(({ target }) => `${real}/`.startsWith(`${target}/`));
+  return view ? join(view.root, real.slice(view.target.length)).slice(1) : null;
 }
 
 /**
@@ -70,10 +89,10 @@ function below(mount: string, path: string): string | null {
  * volume's root instead.
  */
 export function volumePath({ config }: HostEnv, path: string, { orFromRoot = true } = {}): string {
-  const mount = realPath(config.mount);
+  const views = viewsOf(config), mount = views[0].target;
   const here = path.startsWith("/") ? "/" : resolvePath(".", "the working directory");
-  const found = below(mount, resolve(here, path)) ??
-    (orFromRoot && !exists(path) ? below(mount, resolve(mount, path)) : null);
+  const found = below(views, resolve(here, path)) ??
+    (orFromRoot && !exists(path) ? below(views, resolve(mount, path)) : null);
   // Refuse the empty path, so that an unset variable in a script does not select everything.
   if (found === null || path === "") throw outside(path, config.mount);
   return found;
@@ -84,8 +103,8 @@ export function volumePath({ config }: HostEnv, path: string, { orFromRoot = tru
  * always taken as relative to the root, even if a local file has that name.
  */
 export function archivedPath(config: Config, path: string): string {
-  const mount = realPath(config.mount), here = realPath(".");
-  const found = below(mount, resolve(here, path)) ?? below(mount, resolve(mount, path));
+  const views = viewsOf(config), mount = views[0].target, here = realPath(".");
+  const found = below(views, resolve(here, path)) ?? below(views, resolve(mount, path));
   if (found === null || path === "") throw outside(path, config.mount);
   return found;
 }
