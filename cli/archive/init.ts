@@ -3,7 +3,7 @@
 import { dirname, resolve } from "node:path";
 import { isTargetFailure } from "../../archive/base/errors.ts";
 import { NEWEST_FORMAT } from "../../archive/base/format.ts";
-import { parseConfig } from "../../archive/base/policy/config.ts";
+import { type Config, parseConfig } from "../../archive/base/policy/config.ts";
 import { DEFAULT_SPOOL } from "../../archive/base/policy/schema.ts";
 import { extendLocksIfDue } from "../../archive/upkeep/reclaim/locks.ts";
 import { initArchive } from "../../archive/stored/state/ownership.ts";
@@ -15,7 +15,7 @@ import { invalidValue, UsageError } from "../terminal/command.ts";
 import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
 import { uidOf } from "../../archive/host/users.ts";
 import type { DryRun, Report } from "./report.ts";
-import { whyHiddenLater } from "./target_place.ts";
+import { overlapAmong, whyHiddenLater } from "./target_place.ts";
 
 interface InitOptions extends DryRun {
   readonly mount?: string;
@@ -112,6 +112,19 @@ async function initialize(
   return archive.id;
 }
 
+async function requireUsableDirectories({ targets }: Config): Promise<void> {
+  const directories = new Map<string, string>();
+  for (const [name, t] of targets) if ("directory" in t) directories.set(name, t.directory);
+  for (const [name, directory] of directories) {
+    const why = whyHiddenLater(directory);
+    if (why !== null) throw invalidValue(`target ${name}: ${why}`);
+  }
+  const overlap = await overlapAmong(directories);
+  if (overlap === null) return;
+  const { inner, outer } = overlap;
+  throw invalidValue(`target ${inner}: ${directories.get(inner)} lies in target ${outer}`);
+}
+
 export async function init(report: Report, options: InitOptions): Promise<void> {
   const { mount, directory, s3, spool, replace = [], format, dryRun } = options;
   if (format !== undefined && !(/^[1-9]$/.test(format) && +format <= NEWEST_FORMAT)) {
@@ -128,10 +141,7 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
   const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
   const unknown = replace.find((name) => !config.targets.has(name));
   if (unknown !== undefined) throw invalidValue(`${path} has no target ${unknown}`);
-  for (const [name, settings] of config.targets) {
-    const why = "directory" in settings ? whyHiddenLater(settings.directory) : null;
-    if (why !== null) throw invalidValue(`target ${name}: ${why}`);
-  }
+  await requireUsableDirectories(config);
   await using env = await openEnv(config, report.monitor);
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
   if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));

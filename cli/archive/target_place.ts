@@ -3,7 +3,8 @@
  * target must outlive the host's next reboot, because it holds the only copies of released files.
  */
 
-import { dirname } from "node:path";
+import { dirname, relative, resolve } from "node:path";
+import { realPathsOf } from "../../archive/host/places.ts";
 import { type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { fstabLines } from "../fsck/fstab.ts";
@@ -39,14 +40,40 @@ export function whyHiddenLater(directory: string): string | null {
   return `${FSTAB} has a filesystem at ${missing}, but it is not mounted: mount it first`;
 }
 
-function filesystemOf(directory: string): MountEntry | undefined {
-  const path = resolved(directory);
-  return mountTable().filter(({ target }) => liesIn(path, target))
+/** Returns the mount that holds `real`, a path without symbolic links. */
+const mountWith = (real: string): MountEntry | undefined =>
+  mountTable().filter(({ target }) => liesIn(real, target))
     .sort((a, b) => a.target.length - b.target.length).at(-1);
-}
+
+const filesystemOf = (directory: string) => mountWith(resolved(directory));
 
 export const isInMemory = (directory: string): boolean =>
   IN_MEMORY.includes(filesystemOf(directory)?.type ?? "");
 
 export const isOnSystemDisk = (directory: string): boolean =>
   filesystemOf(directory)?.target === "/";
+
+/**
+ * Returns the names of two targets of which one lies in the other, or null. Unlike `parseConfig`,
+ * this sees through symbolic links and second mounts. Targets that both have labels already are
+ * accepted, because the site is using them.
+ */
+export async function overlapAmong(directories: Map<string, string>) {
+  const places = (await realPathsOf(directories)).flatMap(([name, real]) => {
+    const mount = mountWith(real);
+    if (mount === undefined) return [];
+    // Two exports of one NFS server can have the same device number, so compare the sources too.
+    const filesystem = `${mount.device} ${mount.source}`;
+    return [{ name, real, filesystem, path: resolve(mount.root, relative(mount.target, real)) }];
+  });
+  for (const inner of places) {
+    for (const outer of places) {
+      if (inner === outer || inner.filesystem !== outer.filesystem) continue;
+      if (!liesIn(inner.path, outer.path)) continue;
+      if (![inner, outer].every(({ real }) => exists(`${real}/labels`))) {
+        return { inner: inner.name, outer: outer.name };
+      }
+    }
+  }
+  return null;
+}
