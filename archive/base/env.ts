@@ -81,6 +81,11 @@ export interface ArchiveEnv {
    * two processes.
    */
   readonly inForce?: () => Configured;
+  /**
+   * Returns the inode numbers of those paths of this host that lead into the volume. Only a volume
+   * that is mounted on this host has this function.
+   */
+  readonly inodesAmong?: (paths: readonly string[]) => Promise<ReadonlySet<number>>;
 }
 
 /**

@@ -12,6 +12,7 @@ import type { Config } from "../base/policy/config.ts";
 import { errnoOfCall, reasonOfCall } from "../stored/targets/disk_file.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
+import { warnIfOffline } from "./agent_files.ts";
 import type { CommandContext } from "./context.ts";
 import { type HostEnv, openEnv, readConfig } from "./env.ts";
 
@@ -70,5 +71,7 @@ function readConfigOrCopy(report: CommandContext): Config {
  * Like `envOf`, but falls back on the running agent's copy of the configuration. Use this for
  * commands that change nothing in the archive.
  */
-export const envForLooking = (report: CommandContext): Promise<HostEnv> =>
-  openEnv(readConfigOrCopy(report), report.monitor);
+export async function envForLooking(report: CommandContext): Promise<HostEnv> {
+  await warnIfOffline(report.options.config, report.monitor);
+  return await openEnv(readConfigOrCopy(report), report.monitor);
+}

@@ -30,6 +30,7 @@ import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
+import { inodesOn, warnIfOffline } from "./agent_files.ts";
 import type { CommandContext } from "./context.ts";
 import { placeOf } from "./places.ts";
 import { uidOf } from "./users.ts";
@@ -42,16 +43,24 @@ export interface HostEnv extends ArchiveEnv, AsyncDisposable {
   probeTargets(): void;
 }
 
+function unreadableConfig(path: string, e: unknown): FsError {
+  const errno = errnoOfCall(e);
+  const hint = "; `scoutfs archive init --mount PATH --directory PATH` writes one, and " +
+    "`scoutfs archive recover-config` prints one that is lost";
+  return new FsError(errno, `${path}: ${strerror(errno)}${errno === ENOENT ? hint : ""}`);
+}
+
 export function configBytes(path: string): Uint8Array {
   try {
     return Deno.readFileSync(runtimePath(path));
   } catch (e) {
-    const errno = errnoOfCall(e);
-    const hint = "; `scoutfs archive init --mount PATH --directory PATH` writes one, and " +
-      "`scoutfs archive recover-config` prints one that is lost";
-    throw new FsError(errno, `${path}: ${strerror(errno)}${errno === ENOENT ? hint : ""}`);
+    throw unreadableConfig(path, e);
   }
 }
+
+/** Like `configBytes`, but lets a daemon go on serving. It may have to stage this very file. */
+export const configBytesInBackground = (path: string): Promise<Uint8Array> =>
+  Deno.readFile(runtimePath(path)).catch((e) => Promise.reject(unreadableConfig(path, e)));
 
 export const readConfig = (path: string, users: UserLookup = uidOf): Config =>
   parseConfig(path, configBytes(path), users);
@@ -104,14 +113,16 @@ export async function openEnv(
   { signal = new AbortController().signal, blocking = false } = {},
 ): Promise<HostEnv> {
   returnLargeBuffers();
+  if (typeof from === "string") await warnIfOffline(from, monitor);
   const config = typeof from === "string" ? readConfig(from) : from;
   await using opening = new AsyncDisposableStack();
   const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
-  const haveAnswered = await requireOutside(config, (await volume.mount.stat()).device);
+  const { device } = await volume.mount.stat(), haveAnswered = await requireOutside(config, device);
   const env = openTargets(config, monitor, signal, volume.fsid, opening.move());
   // Count the time that a path has already hung towards its target's timeout.
   if (!haveAnswered) env.probeTargets();
-  return { ...env, volume };
+  const inodesAmong = (paths: readonly string[]) => inodesOn(device, paths);
+  return { ...env, volume, inodesAmong };
 }
 
 const runsPrograms = (target: TargetSettings): boolean =>

@@ -15,6 +15,8 @@ export interface Place {
   readonly real: string;
   /** The device number of the path, or of its nearest ancestor that exists. */
   readonly device: number;
+  /** The inode number of the path, or null if the path does not exist. */
+  readonly ino: number | null;
 }
 
 /** The lookups whose calls have not returned yet. Each resolves with null at its deadline. */
@@ -22,10 +24,11 @@ const running = new Map<string, Promise<Place | null>>();
 
 async function resolved(path: string): Promise<Place> {
   try {
-    return { real: await Deno.realPath(path), device: (await Deno.stat(path)).dev };
+    const real = await Deno.realPath(path), { dev, ino } = await Deno.stat(path);
+    return { real, device: dev, ino };
   } catch {
     const { real, device } = await resolved(dirname(path));
-    return { real: join(real, basename(path)), device };
+    return { real: join(real, basename(path)), device, ino: null };
   }
 }
 

@@ -127,6 +127,13 @@ const locationOf = (target: TargetSettings): string =>
     ? target.records
     : bucketAddress(target).url.slice(0, -1);
 
+/** Returns the files that are read to reach a target, including those that its command names. */
+function filesOf(target: TargetSettings): string[] {
+  if (!("s3" in target)) return [];
+  const words = target.credentials_command?.split(/[\s"'<=]+/) ?? [];
+  return [target.credentials ?? "", target.ca ?? "", ...words].filter((w) => w.startsWith("/"));
+}
+
 function checkKeys(file: TomlDocument, name: string, target: TargetSettings, mount: string): void {
   const { encrypt } = target, keyPath = ["target", name];
   for (const key of ["recipients", "writers"] as const) {
@@ -278,6 +285,7 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
       cheapInodes: CHEAP_AUDIT_INODES,
     },
     rules: rules.map((rule, nr) => ruleOf(context, rule, nr)),
+    agentFiles: [name, ...targets.values().flatMap(filesOf)],
   };
   if (policy.rules.every(({ copies }) => copies.length === 0)) {
     refuse(file, ["rule", rules.length - 1], "no file would be copied: add a last, empty [[rule]]");

@@ -128,6 +128,8 @@ export interface Policy {
    * matches none gets no copies.
    */
   readonly rules: readonly Rule[];
+  /** The paths of the files that the agent needs in order to stage. They are never released. */
+  readonly agentFiles?: readonly string[];
 }
 
 export interface EffectiveRule extends Pick<Rule, "copies" | "release" | "stage" | "keepOnline"> {

@@ -15,7 +15,7 @@ import { EAGAIN, EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "../../../fs/sys/libc.ts";
 import { inStep, restAfter, SHARE } from "../../base/pauses.ts";
-import { configBytes } from "../env.ts";
+import { configBytesInBackground } from "../env.ts";
 
 const ALERT = "configuration";
 const LOOK_MS = 1000;
@@ -90,9 +90,9 @@ export class ConfigWatch implements Disposable {
     }
   }
 
-  #read(isAsked: boolean): ConfigBytes {
+  async #read(isAsked: boolean): Promise<ConfigBytes> {
     try {
-      const bytes = configBytes(this.path);
+      const bytes = await configBytesInBackground(this.path);
       if (isAsked || areEqual(bytes, this.inForce) || !isOpenForWriting(this.path)) return bytes;
       return new FsError(EBUSY, `${this.path} is open for writing: close it, or send SIGHUP`);
     } catch (e) {
@@ -101,10 +101,13 @@ export class ConfigWatch implements Disposable {
   }
 
   async #look(take: Take): Promise<void> {
-    const isAsked = this.#isAsked, reading = this.#read(isAsked), refused = this.#refused;
+    // Reset the flag before reading, so that a SIGHUP during the read asks for another one.
+    const isAsked = this.#isAsked;
+    this.#isAsked = false;
+    const reading = await this.#read(isAsked), refused = this.#refused;
     // Require two equal readings, because a script may write the file in several steps.
     const hasSettled = areEqual(reading, this.#previous);
-    [this.#isAsked, this.#previous] = [false, reading];
+    this.#previous = reading;
     if (!isAsked && areEqual(reading, this.inForce)) return void (this.#refused = null);
     const isRetry = !isAsked && refused !== null && areEqual(reading, refused.reading);
     if (isRetry ? performance.now() < refused.until : !isAsked && !hasSettled) return;

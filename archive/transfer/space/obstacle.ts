@@ -17,6 +17,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { Range } from "../../../fs/live/volume.ts";
 import type { CopiedFile } from "../../base/progress.ts";
 import type { Agent } from "../../agent.ts";
+import { policyInForce } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { safetyOf } from "../../stored/copies/safety.ts";
@@ -31,6 +32,8 @@ import { Proofs } from "./proofs.ts";
 export type Obstacle =
   /** Only an administrator or the file's owner can remove these obstacles. */
   | { readonly kind: "nothing to free" | "rule has no copies" | "rule keeps it" | "damaged" }
+  /** The file is one of `Policy.agentFiles`. Not even a forced release takes it offline. */
+  | { readonly kind: "agent needs it" }
   /** `held`: only stage requests keep the file online. `pin` is the one that lasts longest. */
   | { readonly kind: "pinned" | "held"; readonly pin: Pin }
   /** `being written`: a mount reports that the file's writer is waiting for space. */
@@ -122,6 +125,9 @@ export class ReleaseCheck {
   readonly #pins = once(() =>
     pinLookup(this.agent, this.files.map(({ info }) => info).filter((i) => i.onlineBlocks > 0))
   );
+  readonly #agentFiles = once(async () =>
+    await this.agent.inodesAmong?.(policyInForce(this.agent).agentFiles ?? [])
+  );
   readonly copies = once(() => Copies.of(this.agent));
 
   constructor(
@@ -137,7 +143,7 @@ export class ReleaseCheck {
   /** Returns the first obstacle that this much evidence shows, or null if it shows none. */
   async obstacleTo(file: SurveyedFile, evidence: Evidence): Promise<Obstacle | null> {
     const { info, rule, stamp } = file, isForced = this.purpose === "forced";
-    const obstacle = obstacleInRule(file, isForced) ??
+    const obstacle = obstacleInRule(file, isForced) ?? await this.#obstacleInAgent(file) ??
       (isForced ? null : await this.#obstacleInPins(file) ?? await this.#obstacleInUse(file));
     if (obstacle !== null) return obstacle;
     if (rule === null) return { kind: "being moved" };
@@ -150,6 +156,10 @@ export class ReleaseCheck {
     return await this.#obstacleInTargets(rule.copies, evidence) ??
       await this.#obstacleInCopies(file, copies, evidence)
         .catch((e): Obstacle => ({ kind: "records unreadable", error: rethrowIfFatal(e) }));
+  }
+
+  async #obstacleInAgent({ info }: SurveyedFile): Promise<Obstacle | null> {
+    return (await this.#agentFiles())?.has(info.ino) ? { kind: "agent needs it" } : null;
   }
 
   async #obstacleInPins(file: SurveyedFile): Promise<Obstacle | null> {

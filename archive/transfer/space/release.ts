@@ -46,6 +46,8 @@ function outcomeOf({ zone }: Agent, file: SurveyedFile, obstacle: Obstacle): Out
       return outcome(file, "excluded", "no rule asks for a copy");
     case "rule keeps it":
       return outcome(file, "excluded", "its rule has release = false (see --force)");
+    case "agent needs it":
+      return outcome(file, "excluded", "the agent needs it in order to stage");
     case "damaged":
       return outcome(file, "excluded", `it is damaged: ${REPAIR_ADVICE}`);
     case "pinned":
@@ -226,6 +228,7 @@ export const isOpenForWriting = async (agent: Agent, file: SurveyedFile): Promis
 const KEEPS_ONLINE: readonly (Obstacle["kind"] | undefined)[] = [
   "rule has no copies",
   "rule keeps it",
+  "agent needs it",
   "pinned",
   "held",
   "pins unreadable",

@@ -144,6 +144,7 @@ export class SupplyCount {
       case "nothing to free":
       case "rule has no copies":
       case "rule keeps it":
+      case "agent needs it":
       case "damaged":
       case "pinned":
         return false;

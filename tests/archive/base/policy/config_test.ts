@@ -31,11 +31,20 @@ copies = ["cloud", "nas"] # also the order in which they are read
 `;
 const FILE = { size: 1, uid: 0, project: 0n };
 
+Deno.test("the agent needs its certificates, and the files that a command for keys names", () => {
+  const { policy } = parse(`${LEAST}[target.cloud]
+s3 = "https://s3.example.org/vault"
+ca = "/mnt/vol/ca.pem"
+credentials_command = "/mnt/vol/keys --token='/mnt/vol/token' https://keys.example.org/a"`);
+  assert.deepEqual(policy.agentFiles, ["f", "/mnt/vol/ca.pem", "/mnt/vol/keys", "/mnt/vol/token"]);
+});
+
 Deno.test("a full file, with any line ends and byte order mark", () => {
   const windows = `\ufeff${FULL.replaceAll("\n", "\r\n")}`;
   for (const { policy } of [parse(FULL), parse(windows), parse(windows, "utf16le")]) {
     assert.deepEqual({ ...policy, text: null, rules: [] }, {
       text: null,
+      agentFiles: ["f", "/etc/scoutfs/key"],
       settleMs: 600_000,
       copyWithinMs: 1_800_000,
       packBytes: 2 ** 32,

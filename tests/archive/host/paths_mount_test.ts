@@ -1,0 +1,57 @@
+/** Paths that lead into the volume or a target in unexpected ways, on a real mount. */
+
+import { adminTest } from "../../helpers/admin.ts";
+
+const WORDS = new URL("../../cli/archive.sh", import.meta.url).pathname;
+
+adminTest(
+  "a configuration in the volume is never released, and one that is offline stops no agent",
+  String.raw`
+  . '${WORDS}'
+  configure nas; archive init; cp $TOML spare; mv $TOML $MNT/shared.toml; ln -s $MNT/shared.toml $TOML
+  cp original $MNT/f; archive copy -r $MNT; archive release -r $MNT
+  is $(online_blocks $MNT/f) 0; is_online $MNT/shared.toml
+  archive release --force $MNT/shared.toml >said 2>&1 || true
+  has "$(<said)" "the agent needs it"; is_online $MNT/shared.toml
+
+  # The watcher of a running agent has the file staged.
+  start_agent; scoutfs archive release -c spare $MNT/shared.toml
+  eventually '[ $(scoutfs stat -s offline_blocks $MNT/shared.toml) = 0 ]'
+  cmp original $MNT/f; stop_agent
+
+  # A new agent says what it waits for, and the advice works.
+  scoutfs archive release -c spare $MNT/shared.toml
+  scoutfs archive run -c $TOML 2>agent.log & agent=$!
+  eventually 'grep -q "waiting for $TOML, which is offline" agent.log'
+  scoutfs archive stage -c spare $MNT/shared.toml
+  eventually 'grep -q serving agent.log'; stop_agent; down
+`,
+);
+
+adminTest(
+  "in a bind mount, restore and export mean the files that the user sees there",
+  String.raw`
+  . '${WORDS}'
+  configure nas; archive init; mkdir -p $MNT/home/al/work $MNT/work bound
+  echo mine >$MNT/home/al/work/f; echo other >$MNT/work/g; archive run --once
+  top=$PWD failed=; mount --bind $MNT/home bound
+  (cd bound/al; archive export --to $top/out work; rm -r work; archive restore work) || failed=1
+  umount bound; is "$failed" ""
+  is "$(cd out; find . -type f)" ./home/al/work/f
+  archive stage -r $MNT/home; is $(<$MNT/home/al/work/f) mine; down
+`,
+);
+
+adminTest(
+  "init refuses a new target that lies in another through a link or a second mount",
+  String.raw`
+  . '${WORDS}'
+  configure nas; archive init; mkdir second; ln -s nas link
+  configure nas link/new; sed -i 's,target.link/new,target.new,' $TOML
+  refused "target new: .*link/new lies in target nas" archive init
+  sed -i s,/link/,/second/, $TOML; mount --bind nas second; failed=
+  refused "target new: .*second/new lies in target nas" archive init || failed=1
+  umount second; is "$failed" ""; [ ! -e nas/new ]
+  archive init; down
+`,
+);
