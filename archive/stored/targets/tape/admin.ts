@@ -407,8 +407,15 @@ export class TapeAdmin {
       records.create();
       records.set("isPartial", true);
     }
+    // Existing records may come from a backup, and so be older than the tapes.
+    const writable = new Set(isAnew ? [] : rest.filter((b) => this.#mayHaveGrown(this.#nameOf(b))));
     const read = new Set<string>();
-    const isDue = (b: string) => !read.has(b) && isInDoubt(this.#known(this.#nameOf(b)));
+    const isDue = (b: string) =>
+      !read.has(b) && (writable.has(b) || isInDoubt(this.#known(this.#nameOf(b))));
+    const readOne = (b: string) =>
+      writable.has(b)
+        ? this.#catchUp(this.#nameOf(b))
+        : this.#read(this.#nameOf(b), named.includes(b));
     function* due(): Generator<string> {
       for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
         for (const name of [b, ...rest.filter((other) => isSameBarcode(other, b!))]) read.add(name);
@@ -417,7 +424,7 @@ export class TapeAdmin {
     }
     const lanes = Array.from(
       { length: Math.max(1, cartridgeSet.aside.drivesToUse().length) },
-      () => this.#each(due(), (b) => this.#read(this.#nameOf(b), named.includes(b))),
+      () => this.#each(due(), readOne),
     );
     await Promise.allSettled(lanes);
     await Promise.all(lanes);
@@ -433,6 +440,35 @@ export class TapeAdmin {
       const message = `cartridge ${barcode} may have newer packs, and was not read: ${advice}`;
       this.tell({ barcode, result: "failed", message });
     }
+  }
+
+  /**
+   * Whether the cartridge could take files, according to the records: it is open, or has no packs
+   * and so may have been reused.
+   */
+  #mayHaveGrown(barcode: string): boolean {
+    const { aside, records } = this.cartridgeSet, known = this.#known(barcode);
+    if (known === null || known.trouble) return false;
+    if (aside.disabled().includes(cartridgePart(barcode))) return false;
+    return known.state === "open" || records.amountOn(barcode).objects === 0;
+  }
+
+  /**
+   * Reads a cartridge to its end. If the records lacked some of its files, they are outdated, and
+   * any full cartridge may have been reused since. The labels of those are then due to be read.
+   */
+  async #catchUp(barcode: string): Promise<CartridgeOutcome> {
+    const { records } = this.cartridgeSet, before = this.#known(barcode);
+    const others = records.cartridges().filter(({ state }) => state !== "open");
+    const outcome = await this.#read(barcode, true), after = this.#known(barcode);
+    if (after?.id === before?.id && after?.files === before?.files) return outcome;
+    records.atomically(() => {
+      for (const other of others) {
+        const isSame = records.cartridge(other.barcode)?.id === other.id;
+        if (isSame && other.barcode !== barcode) records.update(other.barcode, { isUnseen: true });
+      }
+    });
+    return outcome;
   }
 
   /**

@@ -39,8 +39,8 @@ export interface Cartridge {
   /** True if the cartridge has not been read to its end yet, and so may have unrecorded packs. */
   readonly isUnread?: boolean;
   /**
-   * True if the cartridge is known only from checkpoints and has not been loaded. It may have been
-   * labelled again since those checkpoints were written.
+   * True if the cartridge is known only from checkpoints or outdated records, and has not been
+   * loaded. It may have been labelled again since those were written.
    */
   readonly isUnseen?: boolean;
   /**

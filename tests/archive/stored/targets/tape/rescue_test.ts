@@ -30,6 +30,47 @@ async function lost(
   return site;
 }
 
+/** Copies the tape records, and returns a function that puts the copy in their place. */
+function backUp({ library }: TapeSite): () => void {
+  const bytes = library.records.get("lto")!.serialize();
+  return () => {
+    library.records.set("lto", new DatabaseSync(":memory:"));
+    library.records.get("lto")!.deserialize(bytes);
+  };
+}
+
+const LATER_WORK: Record<string, (site: TapeSite) => Promise<unknown>> = {
+  "a pack": (site) => (site.file("new"), site.copy()),
+  "packs and a checkpoint on further cartridges": (site) => (site.files(24, 400_000), site.once()),
+  async "a full cartridge that was reused"(site) {
+    await site.target().drain("A01", { dryRun: false });
+    assert.match(await site.admin((admin) => admin.label(["A01"], true)), /^done/);
+    site.files(24, 400_000);
+    await site.copy();
+  },
+};
+
+for (const [what, work] of Object.entries(LATER_WORK)) {
+  Deno.test(`tape: a rebuild of records from a backup finds ${what}`, async () => {
+    await using site = await TapeSite.begin({ cartridges: 8 });
+    site.files(22, 400_000, "old");
+    await site.once();
+    assert.match(await site.states(), /^A01 full, A02 full, A03 open/);
+    const putBack = backUp(site);
+    await work(site);
+    const before = site.contents();
+    await site.loseAll();
+    putBack();
+    assert.doesNotMatch(await rebuild(site), /failed/);
+    assert.deepEqual(await site.restoreAll(), []);
+    await site.stage();
+    assert.deepEqual([...site.contents().keys()].sort(), [...before.keys()].sort());
+    assert.deepEqual(site.contents(), before);
+    site.file("more");
+    assert.equal(await site.once(), "");
+  });
+}
+
 Deno.test("tape: after a loss of power during a write, the tapes restore a working archive", async () => {
   await using site = await TapeSite.begin({ drives: 2 });
   const old = site.file("old");
