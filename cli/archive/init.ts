@@ -107,7 +107,7 @@ async function initialize(
   const archive = await initArchive(env, replace, format);
   // Lock the objects that a bucket already held before `lock_for` was configured.
   for (const target of env.targets.values()) {
-    if (target.locks) await extendLocksIfDue(archive, target);
+    if (target.locks) await extendLocksIfDue(archive, target, { isUrgent: true });
   }
   return archive.id;
 }

@@ -47,7 +47,7 @@ function mediumRow({ barcode, packs, bytes, badPacks, ...read }: MediumStatus): 
 function lockRows({ until, tampered }: LockStatus): string[][] {
   const left = (until ?? 0) - Date.now();
   const text = until === null
-    ? "not set yet: the agent does that"
+    ? "not set yet on all objects: the agent does that, or `init` at once"
     : left > 0
     ? `until ${timeText(until)} or later, ${durationText(left)} from now`
     : `lapsed ${ago(until)}`;

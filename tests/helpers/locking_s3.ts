@@ -45,6 +45,13 @@ export class LockingS3 implements AsyncDisposable {
       return result(tag("ObjectLockEnabled", "Enabled"));
     }
     if (query.has("versions")) return this.#list(query);
+    if (query.has("list-type")) {
+      this.server.objects.clear();
+      for (const [key, [{ object }]] of this.versions) {
+        if (object) this.server.objects.set(key, object);
+      }
+      return serve();
+    }
     if (UNTIL in headers && op === "PUT" && !("content-md5" in headers)) {
       return refusal(400, "InvalidRequest", "Content-MD5 is required");
     }

@@ -15,6 +15,7 @@ import type { Archive } from "../state/home.ts";
 import type { Tip } from "../state/home_values.ts";
 import { lostTipsOn, noteLoss } from "../state/losses.ts";
 import { beginPoint, requireOwned } from "../state/ownership.ts";
+import { noteShortLocks } from "../state/short_locks.ts";
 import type { Target } from "../../base/target.ts";
 import { type PointHead, POINTS } from "../catalog/documents.ts";
 import type { Fence } from "./fence.ts";
@@ -109,6 +110,7 @@ export class Chain {
     const previous = this.tip && { nr: this.tip.nr, id: this.tip.id };
     const nr = await beginPoint(this.archive, this.target, head.id);
     await fence.pass(this.target, nr, () => this.#store(nr, { ...head, previous }));
+    await noteShortLocks(this.archive, this.target, this.homeKey.slice("chain.".length));
     const { era, id, seq, serial, partial } = head;
     await this.#setTip({ nr, era, id, seq, serial, partial });
   }

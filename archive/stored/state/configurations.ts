@@ -11,6 +11,7 @@ import { Series } from "../catalog/objects.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import type { Archive } from "./home.ts";
 import { requireOwned } from "./ownership.ts";
+import { noteShortLocks } from "./short_locks.ts";
 
 export interface StoredConfiguration {
   readonly time: number;
@@ -30,6 +31,7 @@ async function storeOn(archive: Archive, name: string, text: string): Promise<vo
   const nr = ((await CONFIGURATIONS.numbers(target)).at(-1) ?? 0) + 1;
   await home.requireWritable();
   await CONFIGURATIONS.store(target, nr, { time: clock.now(), text });
+  await noteShortLocks(archive, target, id);
   await home.set(`configuration.${id}`, checksum);
 }
 

@@ -128,6 +128,8 @@ export interface HomeValues {
   "verify.failed": FailedPass | null;
   /** By target id: how far the target's object locks have been extended (reclaim/locks.ts). */
   [key: `locks.${string}`]: LockState;
+  /** By target id: true if some objects were stored without their locks (short_locks.ts). */
+  [key: `unlocked.${string}`]: boolean;
 
   /**
    * How often a tree index has been updated (stored/tree/update.ts). The key ends in a hash of the

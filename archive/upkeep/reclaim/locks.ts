@@ -23,6 +23,11 @@ import { findSuperseded } from "./superseded.ts";
 
 /** The number of rounds that begin within one `lock_for` period. */
 export const ROUNDS_PER_LOCK = 3;
+/**
+ * While some node keeps storing objects without locks, at most this many rounds begin within one
+ * `lock_for` period. Each round costs requests for each object.
+ */
+const MOST_ROUNDS_PER_LOCK = 90;
 const IN_FLIGHT = 16;
 /** The round's position is saved after each batch of this many objects. */
 const BATCH_OBJECTS = 1000;
@@ -36,15 +41,10 @@ const packOf = (key: string): string | undefined =>
 export interface LockStatus {
   readonly target: string;
   readonly lockMs: number;
-  /** All needed objects are locked at least until this time. Null until a round has succeeded. */
+  /** All needed objects are locked at least until this time. Null if some may have no lock. */
   readonly until: number | null;
   /** An object that somebody has deleted or overwritten. Its locked original still exists. */
   readonly tampered: { readonly key: string; readonly at: number } | null;
-}
-
-async function stateKeyOf({ home }: Archive, name: string) {
-  const id = await home.get(`target.${name}`);
-  return id === null ? null : `locks.${id}` as const;
 }
 
 /** Returns the ids of the packs that reclaiming has marked for deletion, or is removing. */
@@ -70,33 +70,45 @@ async function leavingCatalog(archive: Archive, target: Target): Promise<Set<str
 class LockRenewal {
   readonly #locks: ObjectLocks;
   readonly #deletionMarks: DeletionMarks;
+  readonly #stateKey: `locks.${string}`;
 
   constructor(
     private readonly archive: Archive,
     private readonly target: Target,
-    private readonly stateKey: `locks.${string}`,
+    private readonly id: string,
   ) {
+    this.#stateKey = `locks.${id}`;
     this.#locks = target.locks!;
     this.#deletionMarks = new DeletionMarks(archive);
   }
 
-  async runIfDue(): Promise<void> {
-    const { home, clock } = this.archive, { lockMs } = this.#locks, now = clock.now();
-    const state = await home.get(this.stateKey) ?? { until: null, tampered: null, round: null };
+  /** Whether a new round must begin, instead of `round` being resumed or left as it is. */
+  #isOver(round: LockRound, hasUnlocked: boolean): boolean {
+    const { lockMs } = this.#locks, age = Math.abs(this.archive.clock.now() - round.began);
+    if (round.lockMs !== lockMs) return true;
+    // Allow an unfinished round two intervals. After that, the locks that it sets would expire too
+    // soon to be of much use.
+    if (round.after !== null) return age >= 2 * lockMs / ROUNDS_PER_LOCK;
+    return age >= lockMs / (hasUnlocked ? MOST_ROUNDS_PER_LOCK : ROUNDS_PER_LOCK);
+  }
+
+  /** With `isUrgent`, objects that were stored without a lock make a round due at once. */
+  async runIfDue(isUrgent: boolean): Promise<void> {
+    const { home, clock } = this.archive, { lockMs } = this.#locks;
+    const hasUnlocked = await home.get(`unlocked.${this.id}`) === true;
+    let state = await home.get(this.#stateKey) ?? { until: null, tampered: null, round: null };
     let { round } = state;
-    // Start a new round one interval (`lockMs / ROUNDS_PER_LOCK`) after the last round began. If
-    // that round is unfinished, allow it two intervals. After that, the locks that it sets would
-    // expire too soon to be of much use.
-    const rounds = round?.after === null ? 1 : 2;
-    if (
-      round?.lockMs !== lockMs || Math.abs(now - round.began) >= rounds * lockMs / ROUNDS_PER_LOCK
-    ) {
-      round = { began: now, lockMs, after: "", failed: [], tampered: null };
+    if (round === null || isUrgent && hasUnlocked || this.#isOver(round, hasUnlocked)) {
+      round = { began: clock.now(), lockMs, after: "", failed: [], tampered: null };
+      state = { ...state, until: hasUnlocked ? null : state.until, round };
+      // Store the round before listing, so that writers without `lock_for` begin to leave notes.
+      await home.set(this.#stateKey, state);
+      if (hasUnlocked) await home.set(`unlocked.${this.id}`, false);
     } else if (round.after === null && round.failed.length === 0) return;
     const until = round.began + lockMs;
     if (round.after !== null) round = await this.#walk(state, round, until);
     const { tampered } = round;
-    await home.set(this.stateKey, { ...state, tampered, round });
+    await home.set(this.#stateKey, { ...state, tampered, round });
     const failures = new Map<string, TargetError>();
     for (const key of round.failed) {
       for await (const object of this.#locks.objects(key)) {
@@ -109,10 +121,10 @@ class LockRenewal {
     }
     if (failures.size > 0) {
       const failed = [...failures.keys()];
-      await home.set(this.stateKey, { ...state, tampered, round: { ...round, failed } });
+      await home.set(this.#stateKey, { ...state, tampered, round: { ...round, failed } });
       throw failures.get(failed[0]);
     }
-    await home.set(this.stateKey, { until, tampered, round: { ...round, failed: [] } });
+    await home.set(this.#stateKey, { until, tampered, round: { ...round, failed: [] } });
   }
 
   async #walk(state: LockState, round: LockRound, until: number): Promise<LockRound> {
@@ -130,7 +142,7 @@ class LockRenewal {
       });
       const tampered = round.tampered ?? batch.find((o) => o.tamperedAt !== null)?.key ?? null;
       round = { ...round, after: batch.at(-1)!.key, failed, tampered };
-      await archive.home.set(this.stateKey, { ...state, round });
+      await archive.home.set(this.#stateKey, { ...state, round });
       phase.count += batch.length;
     }
     return { ...round, after: null };
@@ -163,9 +175,13 @@ async function* batchesOf(objects: AsyncIterable<LockedObject>): AsyncIterable<L
 }
 
 /** Starts or resumes a round if one is due. The keeper may call this at any time. */
-export async function extendLocksIfDue(archive: Archive, target: Target): Promise<void> {
-  const key = await stateKeyOf(archive, target.name);
-  if (key !== null) await new LockRenewal(archive, target, key).runIfDue();
+export async function extendLocksIfDue(
+  archive: Archive,
+  target: Target,
+  { isUrgent = false } = {},
+) {
+  const id = await archive.home.get(`target.${target.name}`);
+  if (id !== null) await new LockRenewal(archive, target, id).runIfDue(isUrgent);
 }
 
 /**
@@ -192,7 +208,9 @@ export async function relockUnmarked(archive: Archive): Promise<void> {
  * So this also checks the labels now: whoever wipes a bucket deletes its labels too.
  */
 export async function lockStatus(archive: Archive, { name, locks }: Target): Promise<LockStatus> {
-  const key = await stateKeyOf(archive, name), state = key && await archive.home.get(key);
+  const { home } = archive, id = await home.get(`target.${name}`);
+  // Read the note first, because a round clears it only after resetting `until`.
+  const hasUnlocked = await home.get(`unlocked.${id}`), state = await home.get(`locks.${id}`);
   const suspects = [state?.tampered, state?.round?.tampered, "labels/"];
   const findTampered = async () => {
     for (const prefix of new Set(suspects.filter((key) => typeof key === "string"))) {
@@ -204,5 +222,6 @@ export async function lockStatus(archive: Archive, { name, locks }: Target): Pro
   };
   // Ignore a target that does not answer, because `status` reports that separately.
   const tampered = await findTampered().catch((e) => unreadable(e) && null);
-  return { target: name, lockMs: locks!.lockMs, until: state?.until ?? null, tampered };
+  const until = hasUnlocked ? null : state?.until ?? null;
+  return { target: name, lockMs: locks!.lockMs, until, tampered };
 }

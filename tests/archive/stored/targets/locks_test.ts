@@ -7,6 +7,7 @@ import { encodeDocument, readDocument } from "../../../../archive/stored/catalog
 import { packKey } from "../../../../archive/stored/pack/manifest.ts";
 import { DAY_MS } from "../../../../archive/base/policy/units.ts";
 import { drain } from "../../../../archive/upkeep/reclaim/drain.ts";
+import { extendLocksIfDue } from "../../../../archive/upkeep/reclaim/locks.ts";
 import { adopt } from "../../../../archive/transfer/restore/adopt.ts";
 import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { LockingS3 } from "../../../helpers/locking_s3.ts";
@@ -115,6 +116,36 @@ lockTest(
     assert.deepEqual(await y.reasons(), []);
   },
 );
+
+for (const what of ["pack", "restore point"]) {
+  lockTest(
+    `a ${what} that a node stores without lock_for is reported, and locked`,
+    async (y, s3) => {
+      await initArchive(y.env());
+      await y.pack("x");
+      const { lock_for, ...without } = y.settings;
+      y.settings = without;
+      if (what === "pack") await y.pack("y");
+      else {
+        y.remove("x");
+        await y.run();
+      }
+      y.settings = { ...without, lock_for };
+      const unlocked = () => keysOn(s3).filter((key) => !(s3.lockOf(key) > y.now));
+      assert.notDeepEqual(unlocked(), []);
+      await y.run();
+      assert.deepEqual(await y.reasons(), ["locks_lapsing"]);
+      if (what === "pack") {
+        const archive = await y.open();
+        await extendLocksIfDue(archive, archive.targets.get("a")!, { isUrgent: true });
+      } else {
+        y.now += LOCK_MS / 90;
+        await y.run();
+      }
+      assert.deepEqual([unlocked(), await y.reasons()], [[], []]);
+    },
+  );
+}
 
 lockTest("status warns before locks lapse, also if only one cannot be extended", async (y, s3) => {
   await initArchive(y.env());
