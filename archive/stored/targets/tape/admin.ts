@@ -294,14 +294,13 @@ export class TapeAdmin {
 
   async export(barcodes: readonly string[]): Promise<void> {
     const { cartridgeSet } = this, { records } = cartridgeSet;
-    if (barcodes.some((barcode) => this.#known(barcode)?.state === "open")) {
-      // Only warn if saving fails, since that failure may be the reason for exporting the
-      // cartridge.
-      await this.save().catch((e: unknown) => {
+    // Only warn if saving fails, since that failure may be the reason for exporting the cartridge.
+    const save = () =>
+      this.save().catch((e: unknown) => {
         if (!(e instanceof TapeError)) throw e;
         cartridgeSet.env.monitor.log(`warning: the newest catalog is not on tape: ${e.message}`);
       });
-    }
+    if (barcodes.some((barcode) => this.#known(barcode)?.state === "open")) await save();
     await this.#each(barcodes, async (barcode) => {
       const element = (await this.#inventory()).get(barcode), known = this.#known(barcode);
       if (element?.kind === "mail") return ["already", `it is in mail slot ${element.nr}`];
@@ -323,6 +322,8 @@ export class TapeAdmin {
       if (known !== null && known.id === records.get("saved")?.cartridge) records.change(() => {});
       return ["done", to ? `exported to mail slot ${to.nr}` : "ejected"];
     });
+    // A rebuild learns of an absent cartridge only from a checkpoint in the library, so write one now.
+    if (this.#library !== null && barcodes.some((barcode) => this.#known(barcode))) await save();
   }
 
   /**
@@ -386,7 +387,7 @@ export class TapeAdmin {
 
   /**
    * Rebuilds the records from the tapes. It reads the named cartridges. If none is named, or the
-   * records are missing or partial, it also reads the cartridges in the library that may hold files
+   * records are missing, partial or outdated, it also reads the cartridges in the library that may hold files
    * which the records lack. Of those, it reads the highest barcode first, because that cartridge
    * probably has the newest checkpoint. Once that checkpoint is applied, only the label and the
    * manifests must be read from each full cartridge.
@@ -395,27 +396,33 @@ export class TapeAdmin {
     const { cartridgeSet } = this, { records } = cartridgeSet;
     this.#requireNames(named);
     const isAnew = !records.exist() || records.get("isPartial") === true;
-    const readsAll = named.length === 0 || isAnew;
+    let readsAll = named.length === 0 || isAnew;
     if (readsAll && !this.dryRun) {
       this.#library?.forgetExamined();
       await cartridgeSet.search(null);
     }
     // Include the cartridges in unusable drives, because they may hold the newest catalog.
-    const inside = readsAll ? [...await this.#inventory()] : [];
+    const inside = [...await this.#inventory()];
     const rest = inside.flatMap(([b, { kind }]) => kind === "mail" ? [] : b).sort().reverse();
     if (isAnew && !this.dryRun) {
       records.create();
       records.set("isPartial", true);
     }
     // Existing records may come from a backup, and so be older than the tapes.
-    const writable = new Set(isAnew ? [] : rest.filter((b) => this.#mayHaveGrown(this.#nameOf(b))));
+    const writable = isAnew ? [] : rest.filter((b) => this.#mayHaveGrown(this.#nameOf(b)));
     const read = new Set<string>();
     const isDue = (b: string) =>
-      !read.has(b) && (writable.has(b) || isInDoubt(this.#known(this.#nameOf(b))));
-    const readOne = (b: string) =>
-      writable.has(b)
-        ? this.#catchUp(this.#nameOf(b))
-        : this.#read(this.#nameOf(b), named.includes(b));
+      readsAll && !read.has(b) && (writable.includes(b) || isInDoubt(this.#known(this.#nameOf(b))));
+    let isOutdated = false;
+    const readOne = async (b: string) => {
+      const barcode = this.#nameOf(b), hadNews = isAnew ? () => false : this.#watchForNews(barcode);
+      const outcome = await this.#read(barcode, named.includes(b) || writable.includes(b));
+      if (!isOutdated && hadNews()) {
+        isOutdated = readsAll = true;
+        this.#doubtLabels(barcode);
+      }
+      return outcome;
+    };
     function* due(): Generator<string> {
       for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
         for (const name of [b, ...rest.filter((other) => isSameBarcode(other, b!))]) read.add(name);
@@ -434,7 +441,12 @@ export class TapeAdmin {
       throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
     }
     records.storeNotes();
-    for (const barcode of cartridgeSet.unread()) {
+    const open = readsAll ? records.cartridges().filter(({ state }) => state === "open") : [];
+    const suspects = [
+      ...cartridgeSet.unread(),
+      ...isAnew ? [] : open.map(({ barcode }) => barcode),
+    ];
+    for (const barcode of new Set(suspects)) {
       if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
       const advice = `run ${command(`rebuild ${barcode}`)} when it is there, or \`forget\``;
       const message = `cartridge ${barcode} may have newer packs, and was not read: ${advice}`;
@@ -454,21 +466,29 @@ export class TapeAdmin {
   }
 
   /**
-   * Reads a cartridge to its end. If the records lacked some of its files, they are outdated, and
-   * any full cartridge may have been reused since. The labels of those are then due to be read.
+   * Call this before reading a cartridge. The returned function tells afterwards whether the
+   * cartridge had files that were written after the records, which are then outdated.
    */
-  async #catchUp(barcode: string): Promise<CartridgeOutcome> {
+  #watchForNews(barcode: string): () => boolean {
     const { records } = this.cartridgeSet, before = this.#known(barcode);
-    const others = records.cartridges().filter(({ state }) => state !== "open");
-    const outcome = await this.#read(barcode, true), after = this.#known(barcode);
-    if (after?.id === before?.id && after?.files === before?.files) return outcome;
+    const serial = records.get("serial") ?? 0;
+    return () => {
+      const after = this.#known(barcode);
+      if (after?.id === before?.id && after?.files === before?.files) return false;
+      // A cartridge that was forgotten, damaged or never read may have unrecorded files that are old.
+      return !isInDoubt(before) && !before!.trouble || (records.get("serial") ?? 0) > serial;
+    };
+  }
+
+  /** Notes that any full or closed cartridge but `seen` may have been reused since it was recorded. */
+  #doubtLabels(seen: string): void {
+    const { records } = this.cartridgeSet;
     records.atomically(() => {
-      for (const other of others) {
-        const isSame = records.cartridge(other.barcode)?.id === other.id;
-        if (isSame && other.barcode !== barcode) records.update(other.barcode, { isUnseen: true });
+      for (const { barcode, state, trouble } of records.cartridges()) {
+        if (state === "open" || trouble || barcode === seen) continue;
+        records.update(barcode, { isUnseen: true });
       }
     });
-    return outcome;
   }
 
   /**

@@ -195,6 +195,11 @@ export interface TapeHost {
   readonly recordsPath: string;
   /** Opens the records' database. Returns null if it does not exist and `creates` is false. */
   openRecords(creates: boolean): DatabaseSync | null;
+  /**
+   * Identifies the file that is at `recordsPath` now, or returns null if there is none. A host whose
+   * records cannot be replaced omits this.
+   */
+  recordsFile?(): string | null;
   closeRecords(database: DatabaseSync): void;
 }
 

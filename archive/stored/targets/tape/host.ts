@@ -3,7 +3,7 @@
  * no I/O.
  */
 
-import { constants, existsSync } from "node:fs";
+import { constants, existsSync, statSync } from "node:fs";
 import { dirname } from "node:path";
 import process from "node:process";
 import { closeFd, O_RDWR } from "../../../../fs/sys/libc.ts";
@@ -47,6 +47,11 @@ export const systemHost = (
       inDirectory(records, () => closeFd(openPrivate(records, O_RDWR | constants.O_CREAT)));
     }
     return new (process.getBuiltinModule("node:sqlite").DatabaseSync)(records);
+  },
+  recordsFile() {
+    if (!existsSync(records)) return null;
+    const stat = statSync(records, { bigint: true, throwIfNoEntry: false });
+    return stat === undefined ? null : `${stat.dev} ${stat.ino}`;
   },
   closeRecords: (database) => database.close(),
 });

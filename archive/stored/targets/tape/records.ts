@@ -158,6 +158,8 @@ export class TapeRecords implements Disposable {
    * reopens it.
    */
   #isLent = false;
+  /** The result of `TapeHost.recordsFile` when the database was opened. */
+  #file: string | null | undefined;
 
   constructor(private readonly env: Pick<TapeEnv, "host" | "clock" | "monitor" | "name">) {}
 
@@ -173,7 +175,20 @@ export class TapeRecords implements Disposable {
     this.#open(true);
   }
 
+  /**
+   * Closes the database if its file was deleted or replaced, as by a rebuild beside the running
+   * agent. No other process would see what we wrote to the old file.
+   */
+  #closeIfReplaced(): void {
+    if (this.#database === null || this.#database.isTransaction) return;
+    if (this.env.host.recordsFile?.() === this.#file) return;
+    this[Symbol.dispose]();
+    this.#unstored = {};
+    this.#unstoredOf.clear();
+  }
+
   #open(creates: boolean): boolean {
+    this.#closeIfReplaced();
     this.#database ??= this.#guarded(() => {
       try {
         return this.#connect(creates, "");
@@ -201,6 +216,7 @@ export class TapeRecords implements Disposable {
     if (database === null) return null;
     opening.adopt(database, this.env.host.closeRecords).exec(mode + SCHEMA);
     opening.move();
+    this.#file = this.env.host.recordsFile?.();
     return database;
   }
 

@@ -5,6 +5,8 @@ import { DatabaseSync } from "node:sqlite";
 import { DamageError } from "../../../../../archive/base/errors.ts";
 import { readRange, sourceOf } from "../../../../../archive/base/target.ts";
 import { RECORD_BYTES } from "../../../../../archive/stored/targets/tape/layout.ts";
+import { systemHost } from "../../../../../archive/stored/targets/tape/host.ts";
+import { TapeRecords } from "../../../../../archive/stored/targets/tape/records.ts";
 import { testUnless, whyNoTmpfs } from "../../../../helpers/needs.ts";
 import { assertReads, keysOf, LARGE, SMALL } from "../suite.ts";
 import { Cartridge, READ_ERROR } from "./drive.ts";
@@ -70,6 +72,64 @@ for (const [what, work] of Object.entries(LATER_WORK)) {
     assert.equal(await site.once(), "");
   });
 }
+
+Deno.test("tape: old records are caught up from one named cartridge, and an absent one is reported", async () => {
+  await using site = await TapeSite.begin();
+  site.file("old");
+  await site.once();
+  const putBack = backUp(site);
+  site.files(24, 400_000);
+  await site.copy();
+  const before = site.contents(), last = /(\w+) open/.exec(await site.states())![1];
+  await site.loseAll();
+  putBack();
+  assert.notEqual(last, "A01");
+  assert.doesNotMatch(await rebuild(site, last), /failed/);
+  assert.deepEqual(await site.restoreAll(), []);
+  await site.stage();
+  assert.deepEqual(site.contents(), before);
+
+  await site.admin((admin) => admin.export(["A01"]));
+  await site.loseAll();
+  putBack();
+  await rebuild(site);
+  await site.admin((admin) => admin.export([last]));
+  assert.match(await rebuild(site), new RegExp(`failed: cartridge ${last} may have newer packs`));
+});
+
+Deno.test("tape: the cartridges in the library know a full one that has just been exported", async () => {
+  await using site = await TapeSite.begin({ cartridges: 5 });
+  await site.admin((admin) => admin.forget(["A02", "A03", "A04", "A05"]));
+  site.file("old");
+  await site.once();
+  await site.admin((admin) => admin.label([], false));
+  site.files(40, 400_000);
+  await site.copy();
+  assert.match(await site.states(), /A02 full/);
+  const packs = await keysOf(site.target(), "packs/");
+  await site.admin((admin) => admin.export(["A02"]));
+  await site.loseAll();
+  assert.doesNotMatch(await rebuild(site), /failed/);
+  assert.match(await site.states(), /A02 full/);
+  assert.deepEqual(await keysOf(site.target(), "packs/"), packs);
+});
+
+Deno.test("tape: a process leaves records that were deleted or replaced under it", () => {
+  const dir = Deno.makeTempDirSync(), path = `${dir}/lto.db`;
+  const host = systemHost({ drives: [], records: path }, dir);
+  const open = () => new TapeRecords({ ...new TapeSite().env(), name: "lto", host });
+  using agent = open(), command = open();
+  agent.create();
+  agent.set("set", "old");
+  Deno.renameSync(path, `${dir}/damaged`);
+  command.create();
+  command.set("set", "new");
+  assert.deepEqual([agent.exist(), agent.get("set")], [true, "new"]);
+  agent.set("serial", 7);
+  assert.equal(command.get("serial"), 7);
+  Deno.removeSync(dir, { recursive: true });
+  assert.equal(agent.exist(), false);
+});
 
 Deno.test("tape: after a loss of power during a write, the tapes restore a working archive", async () => {
   await using site = await TapeSite.begin({ drives: 2 });
