@@ -127,11 +127,17 @@ const locationOf = (target: TargetSettings): string =>
     ? target.records
     : bucketAddress(target).url.slice(0, -1);
 
+/** An absolute path in a shell command, up to the character at which the shell ends a word. */
+const PLAIN_PATH = /(?<![\w./~}-])\/(?!\/)[^\s"'`;|&()<>]+/g;
+/** An absolute path in quotes that contains spaces. */
+const QUOTED_PATH = /(?<=["'])\/[^"']*\s[^"']*(?=["'])/g;
+
 /** Returns the files that are read to reach a target, including those that its command names. */
 function filesOf(target: TargetSettings): string[] {
   if (!("s3" in target)) return [];
-  const words = target.credentials_command?.split(/[\s"'<=]+/) ?? [];
-  return [target.credentials ?? "", target.ca ?? "", ...words].filter((w) => w.startsWith("/"));
+  const { credentials, ca, credentials_command: command = "" } = target;
+  const named = [PLAIN_PATH, QUOTED_PATH].flatMap((pattern) => command.match(pattern) ?? []);
+  return [credentials, ca, ...named].filter((path) => path !== undefined);
 }
 
 function checkKeys(file: TomlDocument, name: string, target: TargetSettings, mount: string): void {

@@ -37,6 +37,20 @@ s3 = "https://s3.example.org/vault"
 ca = "/mnt/vol/ca.pem"
 credentials_command = "/mnt/vol/keys --token='/mnt/vol/token' https://keys.example.org/a"`);
   assert.deepEqual(policy.agentFiles, ["f", "/mnt/vol/ca.pem", "/mnt/vol/keys", "/mnt/vol/token"]);
+  const commands = [
+    ['echo "id:$(cut -d: -f2 /v/key)"', "/v/key"],
+    ["cat /v/key|head -1", "/v/key"],
+    ["cd /tmp;/v/get&&true", "/v/get"],
+    ["echo `cat </v/key`", "/v/key"],
+    ["cat '/v/our keys/key'", "/v/our keys/key"],
+    ["get --from file:/v/key", "/v/key"],
+  ];
+  for (const [command, path] of commands) {
+    const target = `target.b = { s3 = "https://h/b", credentials_command = ${
+      JSON.stringify(command)
+    } }`;
+    assert.ok(parse(LEAST + target).policy.agentFiles!.includes(path), command);
+  }
 });
 
 Deno.test("a full file, with any line ends and byte order mark", () => {
