@@ -53,35 +53,51 @@ export async function namedInodes(
 const outside = (path: string, mount: string): FsError =>
   new FsError(EXDEV, `'${path}' is not in the volume at ${mount}`);
 
-/** A mount that shows the volume's directory `root` at `target`. */
-type View = Pick<MountEntry, "target" | "root">;
+/** The host's mounts, as far as they decide which paths lead into the volume. */
+interface Mounts {
+  /** The configured mount point, without symbolic links. */
+  readonly mount: string;
+  /** The volume's device, or undefined if the volume is not mounted there. */
+  readonly device: string | undefined;
+  /** The mounts that no other mount hides, the deepest first. */
+  readonly visible: readonly MountEntry[];
+}
 
-/** Caches the views, because a list may have millions of paths. */
-const knownViews = new WeakMap<Config, readonly View[]>();
+/** Caches the mounts, because a list may have millions of paths. */
+const knownMounts = new WeakMap<Config, Mounts>();
 
-/** Returns the configured mount, followed by the bind mounts of the volume, the latest first. */
-function viewsOf(config: Config): readonly View[] {
-  return knownViews.getOrInsertComputed(config, () => {
+const mountsOf = (config: Config): Mounts =>
+  knownMounts.getOrInsertComputed(config, () => {
     const mount = realPath(config.mount), table = mountTable();
     const own = table.findLast(({ target }) => target === mount);
-    const isBound = (entry: MountEntry) =>
-      own?.root === "/" && entry.device === own.device && coverOf(entry, table) === undefined;
-    return [{ target: mount, root: "/" }, ...table.filter(isBound).reverse()];
+    const visible = table.filter((entry) => coverOf(entry, table) === undefined)
+      .sort((a, b) => b.target.length - a.target.length);
+    return { mount, device: own?.root === "/" ? own.device : undefined, visible };
   });
+
+const liesIn = (path: string, dir: string): boolean => `${path}/`.startsWith(`${dir}/`);
+
+/** Converts a path without symbolic links to a path from the volume's root. Null if it is outside. */
+function fromRoot({ mount, device, visible }: Mounts, real: string): string | null {
+  if (liesIn(real, mount)) return real.slice(mount.length + 1);
+  const bound = visible.find(({ target }) => liesIn(real, target));
+  if (bound === undefined || bound.device !== device) return null;
+  return join(bound.root, real.slice(bound.target.length)).slice(1);
 }
 
 /**
- * Returns `path` relative to the volume's root, or null if it is outside. Symbolic links are
- * followed only until the path enters the volume, because the links in the volume may have been
- * different at a restore point.
+ * Resolves the symbolic links in `path`, but only until the path enters the volume. The links in
+ * the volume may have been different at a restore point.
  */
-function below(views: readonly View[], path: string): string | null {
-  const parent = path === "/" ? null : below(views, dirname(path));
-  if (parent !== null) return parent === "" ? basename(path) : `${parent}/${basename(path)}`;
-  const real = realPath(path),
-    view = views.find(({ target }) => `${real}/`.startsWith(`${target}/`));
-  return view ? join(view.root, real.slice(view.target.length)).slice(1) : null;
+function resolvedOutside(mounts: Mounts, path: string): string {
+  if (path === "/") return path;
+  const parent = resolvedOutside(mounts, dirname(path));
+  return fromRoot(mounts, parent) === null ? realPath(path) : join(parent, basename(path));
 }
+
+/** Returns `path` relative to the volume's root, or null if it is outside. */
+const below = (mounts: Mounts, path: string): string | null =>
+  fromRoot(mounts, resolvedOutside(mounts, path));
 
 /**
  * Returns `path`, which need not exist, relative to the volume's root. With `orFromRoot`, a
@@ -89,10 +105,10 @@ function below(views: readonly View[], path: string): string | null {
  * volume's root instead.
  */
 export function volumePath({ config }: HostEnv, path: string, { orFromRoot = true } = {}): string {
-  const views = viewsOf(config), mount = views[0].target;
+  const mounts = mountsOf(config), { mount } = mounts;
   const here = path.startsWith("/") ? "/" : resolvePath(".", "the working directory");
-  const found = below(views, resolve(here, path)) ??
-    (orFromRoot && !exists(path) ? below(views, resolve(mount, path)) : null);
+  const found = below(mounts, resolve(here, path)) ??
+    (orFromRoot && !exists(path) ? below(mounts, resolve(mount, path)) : null);
   // Refuse the empty path, so that an unset variable in a script does not select everything.
   if (found === null || path === "") throw outside(path, config.mount);
   return found;
@@ -103,8 +119,8 @@ export function volumePath({ config }: HostEnv, path: string, { orFromRoot = tru
  * always taken as relative to the root, even if a local file has that name.
  */
 export function archivedPath(config: Config, path: string): string {
-  const views = viewsOf(config), mount = views[0].target, here = realPath(".");
-  const found = below(views, resolve(here, path)) ?? below(views, resolve(mount, path));
+  const mounts = mountsOf(config), { mount } = mounts, here = realPath(".");
+  const found = below(mounts, resolve(here, path)) ?? below(mounts, resolve(mount, path));
   if (found === null || path === "") throw outside(path, config.mount);
   return found;
 }

@@ -38,7 +38,14 @@ adminTest(
   (cd bound/al; archive export --to $top/out work; rm -r work; archive restore work) || failed=1
   umount bound; is "$failed" ""
   is "$(cd out; find . -type f)" ./home/al/work/f
-  archive stage -r $MNT/home; is $(<$MNT/home/al/work/f) mine; down
+  archive stage -r $MNT/home; is $(<$MNT/home/al/work/f) mine
+
+  # A mount within the bind mount hides what the volume has there.
+  mkdir plain; mount --bind $MNT/home bound; mount --bind $MNT/work bound/al
+  archive export --to nested bound/al || failed=1
+  umount bound/al; mount --bind plain bound/al
+  refused "is not in the volume" archive export --to none $PWD/bound/al || failed=1
+  umount bound/al bound; is "$failed" ""; is "$(cd nested; find . -type f)" ./work/g; down
 `,
 );
 
