@@ -150,7 +150,7 @@ Deno.test("pdu: the agent gets its options on standard input, and has the last w
 Deno.test("pdu: a host's second outlet is not left on", async () => {
   const withOutlets = (outlets: string) =>
     fence("pdu", "sed -n /^plug=/p >calls", { files: { plugs: `127.0.0.1 ${outlets}\n` } });
-  for (const outlets of ["4 5", "4, 5", "4 ,5"]) {
+  for (const outlets of ["4 5", "4, 5", "4 ,5", "A4 B4", "A4, B4"]) {
     assert.deepEqual(await withOutlets(outlets), { code: 1, calls: "" });
   }
   for (const outlets of ["4,5", "4,5 host1", "4,5 # 2"]) {
