@@ -34,11 +34,12 @@ import { changeOne, describeOne } from "../../stored/state/inodes.ts";
 import { HELD_NAMES, heldEntries } from "../../stored/state/pins.ts";
 import { FOREVER, HELD, RELEASABLE } from "../../stored/state/queues.ts";
 import { knownHolds } from "../../stored/state/requests.ts";
+import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { canBeWritten, headOf, type Obstacle, ReleaseCheck, spaceOf } from "./obstacle.ts";
 
 /** Returns what a command reports about a file that has this obstacle. */
-function outcomeOf({ zone }: Agent, file: SurveyedFile, obstacle: Obstacle): Outcome {
+function outcomeOf({ zone, targets }: Agent, file: SurveyedFile, obstacle: Obstacle): Outcome {
   switch (obstacle.kind) {
     case "nothing to free":
       return outcome(file, "already");
@@ -72,7 +73,11 @@ function outcomeOf({ zone }: Agent, file: SurveyedFile, obstacle: Obstacle): Out
       return outcome(file, "failed", `its pins cannot be read: ${obstacle.error.message}`);
     case "records unreadable":
       return outcome(file, "failed", `its copies cannot be checked: ${obstacle.error.message}`);
-    case "unreachable":
+    case "unreachable": {
+      // Waiting does not help if only another host has the target's drives.
+      const isElsewhere = targets.get(obstacle.targets[0]) instanceof ElsewhereTarget;
+      return outcome(file, isElsewhere ? "failed" : "later", obstacle.reason);
+    }
     case "lacks copy":
       return outcome(file, "later", obstacle.reason);
   }

@@ -17,6 +17,8 @@ adminTest(
   printf '%s\n' 'keeper = "far"' "target.lto = { drives = ['$PWD/none'], records = '$PWD/db' }" >>$TOML
   has "$(archive status)" 'target lto +see on far'
   refused 'only the host far uses its tapes' scoutfs archive tape list -c $TOML
+  printf '%s\n' '[[rule]]' 'copies = ["lto"]' | cat $TOML - >to-tape
+  fails 1 'only the host far uses its tapes' scoutfs archive release --wait -c to-tape $MNT/f
   sed -i 's/"far"/["far", "near"]/' $TOML
   refused 'name only the host that has the tapes of lto' archive run
   test ! -e db; down`,
