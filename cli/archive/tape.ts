@@ -143,13 +143,8 @@ export async function tape(
   const name = chosen(path, all, options.target);
   const clock = systemWallClock(new AbortController().signal);
   const spool = new DirectorySpool(config.spool, "tape", clock), random = new SystemRandom();
-  using target = openTapes(name, all.get(name)!, {
-    clock,
-    spool,
-    monitor,
-    random,
-    runtimeDir: runtimeDir(),
-  });
+  const around = { clock, spool, monitor, random, runtimeDir: runtimeDir() };
+  using target = openTapes(name, all.get(name)!, around);
   const here = asSeenFromHere(target, config);
   if (here instanceof ElsewhereTarget) throw here.refusal;
   if (verb === "test") {
@@ -180,6 +175,11 @@ export async function tape(
     else report.problem(cartridge.message);
   };
   const admin = new TapeAdmin(target.cartridgeSet, target.writer, options.dryRun ?? false, tell);
+  for (const [otherName, settings] of all) {
+    if (otherName === name || verb !== "label" && verb !== "rebuild") continue;
+    using other = openTapes(otherName, settings, around);
+    await target.attempt(() => admin.requireApartFrom(other.cartridgeSet, barcodes));
+  }
   await target.attempt(() => perform(report, admin, verb, barcodes, options));
   if (verb === "list") {
     for (const line of await target.attempt(() => partsNotInUse(target.cartridgeSet))) {

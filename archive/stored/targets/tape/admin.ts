@@ -169,6 +169,22 @@ export class TapeAdmin {
     });
   }
 
+  /**
+   * Throws if this target has no records yet, and would take a cartridge that `other` still uses.
+   * Both would then have one set of cartridges, and each would apply the other's checkpoints.
+   */
+  async requireApartFrom(other: CartridgeSet, named: readonly string[]): Promise<void> {
+    if (this.cartridgeSet.records.exist()) return;
+    const theirs = cartridgesOf(other).filter(other.env.owns);
+    const wanted = named.length > 0 || theirs.length === 0
+      ? named
+      : [...(await this.#inventory()).keys()];
+    const shared = wanted.find((barcode) => theirs.some((b) => isSameBarcode(b, barcode)));
+    if (shared === undefined) return;
+    const advice = "give the targets `barcodes` that do not overlap, and use blank cartridges";
+    throw new TapeError(`cartridge ${shared} belongs to target ${other.env.name}: ${advice}`);
+  }
+
   // ---- labelling ----
 
   /**
@@ -545,6 +561,16 @@ export class TapeAdmin {
     const unreadable = unreadableText(isToBeRead ? await salvage(cartridgeSet, barcode) : []);
     await collectManifests(cartridgeSet, barcode);
     return ["done", `read; packs on it: ${records.amountOn(barcode).objects}${unreadable}`];
+  }
+}
+
+/** Returns the barcodes in a target's records. Damaged records must not stop another target's rebuild. */
+function cartridgesOf({ records }: CartridgeSet): string[] {
+  try {
+    return records.exist() ? records.cartridges().map(({ barcode }) => barcode) : [];
+  } catch (e) {
+    if (e instanceof TapeError) return [];
+    throw e;
   }
 }
 

@@ -114,6 +114,16 @@ Deno.test("tape: the cartridges in the library know a full one that has just bee
   assert.deepEqual(await keysOf(site.target(), "packs/"), packs);
 });
 
+Deno.test("tape: a new target may not take the cartridges that another one uses", async () => {
+  await using site = new TapeSite({ targets: ["lto", "lto2"], cartridges: 2 });
+  await site.admin((admin) => admin.label([], false));
+  using first = site.target();
+  const check = (...named: string[]) =>
+    site.admin((admin) => admin.requireApartFrom(first.cartridgeSet, named), { name: "lto2" });
+  await assert.rejects(check("B01", "A02"), /cartridge A02 belongs to target lto: /);
+  assert.equal(await check(), "");
+});
+
 Deno.test("tape: a process leaves records that were deleted or replaced under it", () => {
   const dir = Deno.makeTempDirSync(), path = `${dir}/lto.db`;
   const host = systemHost({ drives: [], records: path }, dir);
