@@ -11,6 +11,7 @@ import { isTargetFailure, rethrowIfFatal } from "../../base/errors.ts";
 import type { Target } from "../../base/target.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
+import { noteShortLocks } from "../state/short_locks.ts";
 import { type PointHead, segmentKey } from "../catalog/documents.ts";
 import { baseFor, merge, segmentKeys, storeHead } from "../catalog/merge.ts";
 import {
@@ -180,7 +181,7 @@ function standInSlot(to: PointList, point: ListedPoint): ListedPoint {
 /** Copies the points that `to` has lost from the target of `from`. Returns how many it copied. */
 async function copyLost(archive: Archive, from: PointList, to: PointList, tips: readonly string[]) {
   const { target } = to, base = standIn(from, to);
-  await requireOwned(archive, target.name);
+  const id = await requireOwned(archive, target.name);
   if (base !== undefined) {
     await merge(archive, from, base, standInSlot(to, base), target);
     to = await readPointList(target, archive.id);
@@ -197,7 +198,9 @@ async function copyLost(archive: Archive, from: PointList, to: PointList, tips: 
     lost.unshift(point);
   }
   await copyPoints(archive, from, lost, to);
-  return lost.length + Number(base !== undefined);
+  const copied = lost.length + Number(base !== undefined);
+  if (copied > 0) await noteShortLocks(archive, target, id);
+  return copied;
 }
 
 /**

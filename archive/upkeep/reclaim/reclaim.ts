@@ -47,6 +47,7 @@ import {
 import type { Archive } from "../../stored/state/home.ts";
 import { forgetLosses, lostTipsOn } from "../../stored/state/losses.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";
+import { noteShortLocks } from "../../stored/state/short_locks.ts";
 import type { Term } from "../../stored/state/term.ts";
 import { noteDropped } from "../../transfer/restore/dropped.ts";
 import { requireNoneDropped } from "../../stored/state/dropped.ts";
@@ -432,9 +433,12 @@ class ReclaimPass {
 
   async #mergeOn({ pointList, cut, base }: KeptPoints, told: Reclaiming): Promise<Leftovers[]> {
     await this.#gate.requireTerm();
-    await requireOwned(this.agent, pointList.target.name);
+    const id = await requireOwned(this.agent, pointList.target.name);
     try {
-      if (base !== null) await merge(this.agent, pointList, cut!, base);
+      if (base !== null) {
+        await merge(this.agent, pointList, cut!, base);
+        await noteShortLocks(this.agent, pointList.target, id);
+      }
     } catch (e) {
       if (!isTargetFailure(e, "unavailable")) throw e;
       // Carry on without merging. The unmerged points have expired, so they keep no pack from being

@@ -117,15 +117,21 @@ lockTest(
   },
 );
 
-for (const what of ["pack", "restore point"]) {
+for (const what of ["pack", "restore point", "merged point"]) {
   lockTest(
     `a ${what} that a node stores without lock_for is reported, and locked`,
     async (y, s3) => {
       await initArchive(y.env());
       await y.pack("x");
+      if (what === "merged point") {
+        await y.pack("y");
+        y.now += 2 * DAY_MS;
+        await y.run();
+      }
       const { lock_for, ...without } = y.settings;
       y.settings = without;
       if (what === "pack") await y.pack("y");
+      else if (what === "merged point") await y.reclaim();
       else {
         y.remove("x");
         await y.run();
@@ -133,7 +139,8 @@ for (const what of ["pack", "restore point"]) {
       y.settings = { ...without, lock_for };
       const unlocked = () => keysOn(s3).filter((key) => !(s3.lockOf(key) > y.now));
       assert.notDeepEqual(unlocked(), []);
-      await y.run();
+      // The keeper puts the next round off, unless the last one is a while ago.
+      if (what !== "merged point") await y.run();
       assert.deepEqual(await y.reasons(), ["locks_lapsing"]);
       if (what === "pack") {
         const archive = await y.open();
@@ -142,7 +149,9 @@ for (const what of ["pack", "restore point"]) {
         y.now += LOCK_MS / 90;
         await y.run();
       }
-      assert.deepEqual([unlocked(), await y.reasons()], [[], []]);
+      // Without `lock_for`, the merge has put delete markers on the points that it replaces.
+      const reasons = what === "merged point" ? ["target_tampered"] : [];
+      assert.deepEqual([unlocked(), await y.reasons()], [[], reasons]);
     },
   );
 }
