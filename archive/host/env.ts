@@ -30,7 +30,7 @@ import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
-import { inodesOn, warnIfOffline } from "./agent_files.ts";
+import { inodesOn, warnIfOffline, warnOfOfflineKeys } from "./agent_files.ts";
 import type { CommandContext } from "./context.ts";
 import { placeOf } from "./places.ts";
 import { uidOf } from "./users.ts";
@@ -118,6 +118,7 @@ export async function openEnv(
   await using opening = new AsyncDisposableStack();
   const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
   const { device } = await volume.mount.stat(), haveAnswered = await requireOutside(config, device);
+  await warnOfOfflineKeys(config, monitor);
   const env = openTargets(config, monitor, signal, volume.fsid, opening.move());
   // Count the time that a path has already hung towards its target's timeout.
   if (!haveAnswered) env.probeTargets();

@@ -24,7 +24,13 @@ adminTest(
   scoutfs archive run -c $TOML 2>agent.log & agent=$!
   eventually 'grep -q "waiting for $TOML, which is offline" agent.log'
   scoutfs archive stage -c spare $MNT/shared.toml
-  eventually 'grep -q serving agent.log'; stop_agent; down
+  eventually 'grep -q serving agent.log'; stop_agent
+
+  # Credentials that are offline are named, since their target could only report a timeout.
+  echo id:secret >$MNT/key; archive release --wait $MNT/key
+  echo "target.cloud = { s3 = 'http://127.0.0.1:1/b', credentials = '$MNT/key' }" >>spare
+  has "$(scoutfs archive init --dry-run -c spare 2>&1)" "$MNT/key is offline, and the agent needs it"
+  down
 `,
 );
 
