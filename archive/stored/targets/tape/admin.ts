@@ -311,12 +311,12 @@ export class TapeAdmin {
   async export(barcodes: readonly string[]): Promise<void> {
     const { cartridgeSet } = this, { records } = cartridgeSet;
     // Only warn if saving fails, since that failure may be the reason for exporting the cartridge.
-    const save = () =>
+    const save = (where: string) =>
       this.save().catch((e: unknown) => {
         if (!(e instanceof TapeError)) throw e;
-        cartridgeSet.env.monitor.log(`warning: the newest catalog is not on tape: ${e.message}`);
+        cartridgeSet.env.monitor.log(`warning: the newest catalog is not ${where}: ${e.message}`);
       });
-    if (barcodes.some((barcode) => this.#known(barcode)?.state === "open")) await save();
+    if (barcodes.some((barcode) => this.#known(barcode)?.state === "open")) await save("on tape");
     await this.#each(barcodes, async (barcode) => {
       const element = (await this.#inventory()).get(barcode), known = this.#known(barcode);
       if (element?.kind === "mail") return ["already", `it is in mail slot ${element.nr}`];
@@ -339,7 +339,9 @@ export class TapeAdmin {
       return ["done", to ? `exported to mail slot ${to.nr}` : "ejected"];
     });
     // A rebuild learns of an absent cartridge only from a checkpoint in the library, so write one now.
-    if (this.#library !== null && barcodes.some((barcode) => this.#known(barcode))) await save();
+    if (this.#library !== null && barcodes.some((barcode) => this.#known(barcode))) {
+      await save("on a cartridge in the library");
+    }
   }
 
   /**
@@ -403,10 +405,10 @@ export class TapeAdmin {
 
   /**
    * Rebuilds the records from the tapes. It reads the named cartridges. If none is named, or the
-   * records are missing, partial or outdated, it also reads the cartridges in the library that may hold files
-   * which the records lack. Of those, it reads the highest barcode first, because that cartridge
-   * probably has the newest checkpoint. Once that checkpoint is applied, only the label and the
-   * manifests must be read from each full cartridge.
+   * records are missing, partial or outdated, it also reads the cartridges in the library that may
+   * hold files which the records lack. Of those, it reads the highest barcode first, because that
+   * cartridge probably has the newest checkpoint. Once that checkpoint is applied, only the label
+   * and the manifests must be read from each full cartridge.
    */
   async rebuild(named: readonly string[]): Promise<void> {
     const { cartridgeSet } = this, { records } = cartridgeSet;
@@ -457,16 +459,19 @@ export class TapeAdmin {
       throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
     }
     records.storeNotes();
-    const open = readsAll ? records.cartridges().filter(({ state }) => state === "open") : [];
-    const suspects = [
-      ...cartridgeSet.unread(),
-      ...isAnew ? [] : open.map(({ barcode }) => barcode),
-    ];
-    for (const barcode of new Set(suspects)) {
+    this.#reportSkipped(read, { doubtsOpen: readsAll && !isAnew });
+  }
+
+  /** Reports each cartridge that may have unrecorded packs, and that the rebuild has not `read`. */
+  #reportSkipped(read: ReadonlySet<string>, { doubtsOpen }: { doubtsOpen: boolean }): void {
+    for (const { barcode, state, isUnread } of this.cartridgeSet.requireRecords().cartridges()) {
+      if (!isUnread && !(doubtsOpen && state === "open")) continue;
       if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
-      const advice = `run ${command(`rebuild ${barcode}`)} when it is there, or \`forget\``;
-      const message = `cartridge ${barcode} may have newer packs, and was not read: ${advice}`;
-      this.tell({ barcode, result: "failed", message });
+      const advice = `run ${command(`rebuild ${barcode}`)} when it is there`;
+      const why = isUnread
+        ? `may have newer packs, and was not read: ${advice}, or \`forget\``
+        : `is open, and was not read: if the records may be older than the tapes, ${advice}`;
+      this.tell({ barcode, result: "failed", message: `cartridge ${barcode} ${why}` });
     }
   }
 

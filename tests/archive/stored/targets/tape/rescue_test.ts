@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
+import * as v from "valibot";
+import { tapeSchema } from "../../../../../archive/base/policy/schema.ts";
 import { DamageError } from "../../../../../archive/base/errors.ts";
 import { readRange, sourceOf } from "../../../../../archive/base/target.ts";
 import { RECORD_BYTES } from "../../../../../archive/stored/targets/tape/layout.ts";
@@ -94,7 +96,9 @@ Deno.test("tape: old records are caught up from one named cartridge, and an abse
   putBack();
   await rebuild(site);
   await site.admin((admin) => admin.export([last]));
-  assert.match(await rebuild(site), new RegExp(`failed: cartridge ${last} may have newer packs`));
+  const report = await rebuild(site);
+  assert.match(report, new RegExp(`failed: cartridge ${last} is open, and was not read`));
+  assert.doesNotMatch(report, /forget/);
 });
 
 Deno.test("tape: the cartridges in the library know a full one that has just been exported", async () => {
@@ -126,7 +130,10 @@ Deno.test("tape: a new target may not take the cartridges that another one uses"
 
 Deno.test("tape: a process leaves records that were deleted or replaced under it", () => {
   const dir = Deno.makeTempDirSync(), path = `${dir}/lto.db`;
-  const host = systemHost({ drives: [], records: path }, dir);
+  const host = systemHost(
+    v.parse(tapeSchema("lto"), { drives: [`${dir}/none`], records: path }),
+    dir,
+  );
   const open = () => new TapeRecords({ ...new TapeSite().env(), name: "lto", host });
   using agent = open(), command = open();
   agent.create();
