@@ -32,7 +32,7 @@ const LINES: Record<string, [words: string, ...printed: string[]]> = {
   "init": ["", ...ONE],
   "run": ["--once", ...BOTH],
   "quota set": ["--user root --bytes 10T", ""],
-  "pin": ["$MNT/both", ""],
+  "pin": ["$MNT/kept", ""],
   "unpin": ["$MNT/new", ""],
   "serve": [`--listen 127.0.0.1:${freePort()}`, "127.0.0.1"],
   "token": ["root", ""],
@@ -93,7 +93,7 @@ copies = ['a']
 [[rule]]
 END
   archive init; mkdir -p $MNT/near source/far past; touch source/f
-  for f in near/on near/off both off; do cp original $MNT/$f; done
+  for f in near/on near/off both off kept; do cp original $MNT/$f; done
   archive run --once; archive release $MNT/near/off $MNT/off; echo text >$MNT/new
   silent() { echo $1:SECRET >$1.keys; chmod 600 $1.keys; sed "s,/keys,/$1.keys,; s,/spool,/$1.spool," $TOML >$1.toml; }
   # A FUSE filesystem that nobody serves hangs, until its descriptor is closed.
