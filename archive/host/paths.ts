@@ -5,6 +5,7 @@
 
 import { basename, dirname, join, resolve } from "node:path";
 import { isDirectory, isFile } from "../stored/state/inodes.ts";
+import { isWithin } from "../transfer/history/paths.ts";
 import type { Config } from "../base/policy/config.ts";
 import { EISDIR, EXDEV } from "../../format/errno.ts";
 import { O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
@@ -75,12 +76,10 @@ const mountsOf = (config: Config): Mounts =>
     return { mount, device: own?.root === "/" ? own.device : undefined, visible };
   });
 
-const liesIn = (path: string, dir: string): boolean => `${path}/`.startsWith(`${dir}/`);
-
 /** Converts a path without symbolic links to a path from the volume's root. Null if it is outside. */
 function fromRoot({ mount, device, visible }: Mounts, real: string): string | null {
-  if (liesIn(real, mount)) return real.slice(mount.length + 1);
-  const bound = visible.find(({ target }) => liesIn(real, target));
+  if (isWithin(real, mount)) return real.slice(mount.length + 1);
+  const bound = visible.find(({ target }) => isWithin(real, target));
   if (bound === undefined || bound.device !== device) return null;
   return join(bound.root, real.slice(bound.target.length)).slice(1);
 }
