@@ -171,18 +171,23 @@ export class TapeAdmin {
 
   /**
    * Throws if this target has no records yet, and would take a cartridge that `other` still uses.
-   * Both would then have one set of cartridges, and each would apply the other's checkpoints.
+   * Both would then have one set of cartridges, and each would apply the other's checkpoints. If
+   * the records of `other` cannot be read, it may use any cartridge that its `barcodes` match.
    */
   async requireApartFrom(other: CartridgeSet, named: readonly string[]): Promise<void> {
     if (this.cartridgeSet.records.exist()) return;
-    const theirs = cartridgesOf(other).filter(other.env.owns);
-    const wanted = named.length > 0 || theirs.length === 0
-      ? named
-      : [...(await this.#inventory()).keys()];
-    const shared = wanted.find((barcode) => theirs.some((b) => isSameBarcode(b, barcode)));
+    const { owns, name } = other.env, theirs = cartridgesOf(other)?.filter(owns);
+    if (theirs?.length === 0) return;
+    const wanted = named.length > 0 ? named : [...(await this.#inventory()).keys()];
+    const shared = wanted.find((barcode) =>
+      theirs?.some((b) => isSameBarcode(b, barcode)) ?? owns(barcode)
+    );
     if (shared === undefined) return;
+    const whose = theirs === undefined
+      ? `may belong to target ${name}, whose records cannot be read`
+      : `belongs to target ${name}`;
     const advice = "give the targets `barcodes` that do not overlap, and use blank cartridges";
-    throw new TapeError(`cartridge ${shared} belongs to target ${other.env.name}: ${advice}`);
+    throw new TapeError(`cartridge ${shared} ${whose}: ${advice}`);
   }
 
   // ---- labelling ----
@@ -569,12 +574,12 @@ export class TapeAdmin {
   }
 }
 
-/** Returns the barcodes in a target's records. Damaged records must not stop another target's rebuild. */
-function cartridgesOf({ records }: CartridgeSet): string[] {
+/** Returns the barcodes in a target's records, or null if the records cannot be read. */
+function cartridgesOf({ records }: CartridgeSet): string[] | null {
   try {
     return records.exist() ? records.cartridges().map(({ barcode }) => barcode) : [];
   } catch (e) {
-    if (e instanceof TapeError) return [];
+    if (e instanceof TapeError) return null;
     throw e;
   }
 }

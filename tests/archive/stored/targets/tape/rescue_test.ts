@@ -126,6 +126,10 @@ Deno.test("tape: a new target may not take the cartridges that another one uses"
     site.admin((admin) => admin.requireApartFrom(first.cartridgeSet, named), { name: "lto2" });
   await assert.rejects(check("B01", "A02"), /cartridge A02 belongs to target lto: /);
   assert.equal(await check(), "");
+
+  site.library.records.get("lto")!.exec("ALTER TABLE cartridges RENAME COLUMN barcode TO lost");
+  await assert.rejects(check("B01", "A02"), /A02 may belong to target lto, whose records cannot /);
+  assert.equal(await check(), "");
 });
 
 Deno.test("tape: a process leaves records that were deleted or replaced under it", () => {
