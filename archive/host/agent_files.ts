@@ -6,16 +6,43 @@
 
 import type { Monitor } from "../base/monitor.ts";
 import type { Config } from "../base/policy/config.ts";
+import { isWithin } from "../transfer/history/paths.ts";
+import { EAGAIN, EIO } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import { callHere } from "../../fs/sys/system_calls.ts";
 import { placeOf } from "./places.ts";
 
-/**
- * Returns the inode numbers of those `paths` that are on the volume's `device`. The paths are
- * resolved at each call, because an editor or a renewal of keys replaces the files.
- */
-export async function inodesOn(device: number, paths: readonly string[]): Promise<Set<number>> {
-  const places = await Promise.all(paths.map(placeOf));
-  return new Set(places.flatMap((place) => place?.device === device ? place.ino ?? [] : []));
+/** Finds the inodes of the agent's files in the volume that is mounted at `mount`. */
+export class AgentFiles {
+  /** The last answer for each path: its inode in the volume, or null if it led to none there. */
+  readonly #lastSeen = new Map<string, number | null>();
+
+  constructor(private readonly mount: string, private readonly device: number) {}
+
+  /**
+   * Returns the inode numbers of those `paths` that lead into the volume. The paths are resolved at
+   * each call, because an editor or a renewal of keys replaces the files. A path whose lookup stalls
+   * or fails keeps its last answer, so that one stuck file does not stop the releasing. Throws if
+   * such a path is below the mount point and has never answered, since it could name any file.
+   */
+  async inodesAmong(paths: readonly string[]): Promise<Set<number>> {
+    const inos = await Promise.all(paths.map((path) => this.#inodeOf(path)));
+    return new Set(inos.filter((ino) => ino !== null));
+  }
+
+  async #inodeOf(path: string): Promise<number | null> {
+    const place = await placeOf(path);
+    if (place !== null && place.failure === null) {
+      this.#lastSeen.set(path, place.device === this.device ? place.ino : null);
+    } else if (!this.#lastSeen.has(path) && isWithin(path, this.mount)) {
+      const why = place?.failure ?? "it does not answer";
+      throw new FsError(
+        place ? EIO : EAGAIN,
+        `the agent needs ${path}, and cannot find it: ${why}`,
+      );
+    }
+    return this.#lastSeen.get(path) ?? null;
+  }
 }
 
 async function isOffline(path: string): Promise<boolean> {
@@ -42,7 +69,7 @@ export async function warnIfOffline(path: string, monitor: Monitor): Promise<voi
  */
 export async function warnOfOfflineKeys({ mount, policy }: Config, monitor: Monitor) {
   for (const path of policy.agentFiles ?? []) {
-    if (!path.startsWith(`${mount}/`) || !await isOffline(path)) continue;
+    if (!isWithin(path, mount) || !await isOffline(path)) continue;
     monitor.log(
       `warning: ${path} is offline, and the agent needs it in order to stage. ` +
         "Stage it with a configuration that names a copy of it outside the volume",

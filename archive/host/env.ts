@@ -30,7 +30,7 @@ import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
-import { inodesOn, warnIfOffline, warnOfOfflineKeys } from "./agent_files.ts";
+import { AgentFiles, warnIfOffline, warnOfOfflineKeys } from "./agent_files.ts";
 import type { CommandContext } from "./context.ts";
 import { placeOf } from "./places.ts";
 import { uidOf } from "./users.ts";
@@ -122,8 +122,8 @@ export async function openEnv(
   const env = openTargets(config, monitor, signal, volume.fsid, opening.move());
   // Count the time that a path has already hung towards its target's timeout.
   if (!haveAnswered) env.probeTargets();
-  const inodesAmong = (paths: readonly string[]) => inodesOn(device, paths);
-  return { ...env, volume, inodesAmong };
+  const agentFiles = new AgentFiles(config.mount, device);
+  return { ...env, volume, inodesAmong: (paths) => agentFiles.inodesAmong(paths) };
 }
 
 const runsPrograms = (target: TargetSettings): boolean =>

@@ -7,16 +7,22 @@
  */
 
 import { basename, dirname, join } from "node:path";
+import { errnoOfCall, reasonOfCall } from "../stored/targets/disk_file.ts";
+import { ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR } from "../../format/errno.ts";
 
 const DEADLINE_MS = 3000;
+/** The errors which prove that a path leads to no file. */
+const NO_FILE = [ENOENT, ENOTDIR, ELOOP, ENAMETOOLONG];
 
 export interface Place {
   /** The path without symbolic links. Its last components need not exist. */
   readonly real: string;
   /** The device number of the path, or of its nearest ancestor that exists. */
   readonly device: number;
-  /** The inode number of the path, or null if the path does not exist. */
+  /** The inode number of the path, or null if the path does not exist or has a `failure`. */
   readonly ino: number | null;
+  /** The reason why it is unknown whether the path exists, or null if that is known. */
+  readonly failure: string | null;
 }
 
 /** The lookups whose calls have not returned yet. Each resolves with null at its deadline. */
@@ -25,10 +31,11 @@ const running = new Map<string, Promise<Place | null>>();
 async function resolved(path: string): Promise<Place> {
   try {
     const real = await Deno.realPath(path), { dev, ino } = await Deno.stat(path);
-    return { real, device: dev, ino };
-  } catch {
+    return { real, device: dev, ino, failure: null };
+  } catch (e) {
     const { real, device } = await resolved(dirname(path));
-    return { real: join(real, basename(path)), device, ino: null };
+    const failure = NO_FILE.includes(errnoOfCall(e)) ? null : reasonOfCall(e);
+    return { real: join(real, basename(path)), device, ino: null, failure };
   }
 }
 

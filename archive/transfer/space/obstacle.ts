@@ -41,6 +41,8 @@ export type Obstacle =
   /** The file's rule is unknown while a directory above the file is being moved. */
   | { readonly kind: "being moved" }
   | { readonly kind: "pins unreadable" | "records unreadable"; readonly error: FsError }
+  /** One of `Policy.agentFiles` cannot be looked up, so the agent may need this file. */
+  | { readonly kind: "agent files unknown"; readonly error: FsError }
   /** The release must wait until `targets` answer, or have a good copy. */
   | {
     readonly kind: "unreachable" | "lacks copy";
@@ -126,7 +128,7 @@ export class ReleaseCheck {
     pinLookup(this.agent, this.files.map(({ info }) => info).filter((i) => i.onlineBlocks > 0))
   );
   readonly #agentFiles = once(async () =>
-    await this.agent.inodesAmong?.(policyInForce(this.agent).agentFiles ?? [])
+    await this.agent.inodesAmong?.(policyInForce(this.agent).agentFiles ?? []).catch(rethrowIfFatal)
   );
   readonly copies = once(() => Copies.of(this.agent));
 
@@ -159,7 +161,9 @@ export class ReleaseCheck {
   }
 
   async #obstacleInAgent({ info }: SurveyedFile): Promise<Obstacle | null> {
-    return (await this.#agentFiles())?.has(info.ino) ? { kind: "agent needs it" } : null;
+    const needed = await this.#agentFiles();
+    if (needed instanceof FsError) return { kind: "agent files unknown", error: needed };
+    return needed?.has(info.ino) ? { kind: "agent needs it" } : null;
   }
 
   async #obstacleInPins(file: SurveyedFile): Promise<Obstacle | null> {

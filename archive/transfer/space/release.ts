@@ -49,6 +49,10 @@ function outcomeOf({ zone, targets }: Agent, file: SurveyedFile, obstacle: Obsta
       return outcome(file, "excluded", "its rule has release = false (see --force)");
     case "agent needs it":
       return outcome(file, "excluded", "the agent needs it in order to stage");
+    case "agent files unknown": {
+      const { errno, message } = obstacle.error;
+      return outcome(file, errno === EAGAIN ? "later" : "failed", message);
+    }
     case "damaged":
       return outcome(file, "excluded", `it is damaged: ${REPAIR_ADVICE}`);
     case "pinned":
@@ -234,6 +238,7 @@ const KEEPS_ONLINE: readonly (Obstacle["kind"] | undefined)[] = [
   "rule has no copies",
   "rule keeps it",
   "agent needs it",
+  "agent files unknown",
   "pinned",
   "held",
   "pins unreadable",

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { agentOf } from "../../../archive/agent.ts";
-import { EIO } from "../../../format/errno.ts";
+import { EAGAIN, EIO } from "../../../format/errno.ts";
 import { S_IFDIR } from "../../../format/linux.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { listPins, pin, unpin } from "../../../archive/service/requests/pins.ts";
@@ -135,6 +135,21 @@ Deno.test("a pin that cannot be read stops a release", async () => {
   assert.match(told.join(), /^failed: its pins cannot be read: the directory with inode 1: /);
   await releasePass({ ...agent, policy: { ...rig.policy, release: RELEASE_ALL } });
   assert.equal(f.isOffline(), false);
+});
+
+Deno.test("nothing is released while the agent cannot find a file that it needs", async () => {
+  const rig = await Rig.make(), f = rig.file("f");
+  await rig.copy();
+  const archive = await rig.archive(), told: string[] = [];
+  const { files } = await survey(archive, [f]), policy = { ...rig.policy, release: RELEASE_ALL };
+  for (const errno of [EAGAIN, EIO]) {
+    const agent = agentOf({ ...archive, inodesAmong: () => Promise.reject(errnoError(errno)) });
+    await releaseBatch(agent, files, ({ result }) => told.push(result), { force: true });
+    await releasePass({ ...agent, policy });
+  }
+  assert.deepEqual([told, f.isOffline()], [["later", "failed"], false]);
+  await releasePass({ ...agentOf(archive), policy });
+  assert.equal(f.isOffline(), true);
 });
 
 Deno.test("a pinned tree costs nothing while it rests, and a change in it little", async () => {
