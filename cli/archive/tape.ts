@@ -9,11 +9,8 @@ import { parseBytes } from "../../archive/base/policy/units.ts";
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import { openTapes } from "../../archive/stored/targets/open.ts";
 import { DirectorySpool } from "../../archive/stored/targets/spool.ts";
-import {
-  type CartridgeResult,
-  type ListedCartridge,
-  TapeAdmin,
-} from "../../archive/stored/targets/tape/admin.ts";
+import { type ListedCartridge, TapeAdmin } from "../../archive/stored/targets/tape/admin.ts";
+import type { CartridgeResult } from "../../archive/stored/targets/tape/command.ts";
 import { testDrives } from "../../archive/stored/targets/tape/self_test.ts";
 import { disable, enable, partsNotInUse } from "../../archive/stored/targets/tape/service.ts";
 import type { CartridgeSet } from "../../archive/stored/targets/tape/cartridge_set.ts";

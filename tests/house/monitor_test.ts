@@ -18,7 +18,7 @@ const READING_TEXT = {
   "archive/stored/targets/disk_file.ts": "the runtime gives some errnos only in its text",
   "archive/stored/targets/s3/advice.ts": "it chooses advice for a server's words",
   "archive/stored/targets/s3/transport.ts": "the runtime's network errors have only a text",
-  "archive/stored/targets/tape/admin.ts": "it names a cartridge once in a line",
+  "archive/stored/targets/tape/command.ts": "it names a cartridge once in a line",
   "archive/stored/targets/tape/records.ts": "it chooses advice for SQLite's words",
   "archive/stored/targets/tape/tries.ts": "it names a cartridge once in a line",
 };

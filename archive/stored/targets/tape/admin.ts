@@ -1,33 +1,32 @@
 /**
  * Implements the subcommands of `scoutfs archive tape` that list, label, export, import and forget
- * cartridges, save a checkpoint, and rebuild the records. Each cartridge's result is reported
- * separately, so a cartridge that fails does not stop the others.
+ * cartridges, and save a checkpoint. rebuild.ts rebuilds the records.
  *
  * Invariant: a label is written only on a blank tape, a scratch tape of `tape test`, or a cartridge
  * of this set that holds no pack.
  */
 
 import { newId } from "../../../base/env.ts";
-import { DamageError } from "../../../base/errors.ts";
 import { isSameBarcode, matching } from "./barcodes.ts";
+import {
+  type CartridgeOutcome,
+  type CartridgeResult,
+  isInDoubt,
+  TapeCommand,
+  TapeCommandError,
+} from "./command.ts";
 import type { Lease } from "./drives.ts";
 import { ClosedCartridge, type EmptyCartridge, requireNoPacks } from "./empty_cartridge.ts";
-import { AbsentCartridge, command, type Element, TapeError, UnfitCartridge } from "./hardware.ts";
-import { isBarcode, type TapeFileHead } from "./layout.ts";
-import { freeIn, Library } from "./loader.ts";
+import { command, type Element, TapeError } from "./hardware.ts";
+import type { TapeFileHead } from "./layout.ts";
+import { freeIn } from "./loader.ts";
+import { Rebuild } from "./rebuild.ts";
 import type { Cartridge } from "./records.ts";
 import { collectManifests, salvage, unreadableText } from "./salvage.ts";
 import { cartridgePart } from "./set_aside.ts";
 import { type CartridgeSet, describe } from "./cartridge_set.ts";
 import { isScratch, type Tape, TapeDamage } from "./tape.ts";
 import type { Writer } from "./writer.ts";
-
-export interface CartridgeResult {
-  readonly barcode: string;
-  readonly result: "done" | "already" | "failed";
-  /** A complete line of output, including the cartridge's name. */
-  readonly message: string;
-}
 
 export interface ListedCartridge {
   readonly barcode: string;
@@ -44,109 +43,30 @@ export interface ListedCartridge {
   readonly trouble: string | null;
 }
 
-type CartridgeOutcome = [result: "done" | "already", what: string];
-
-const NO_LABEL_YET = {
-  ...{ id: "", serial: 0, files: 0, last: 0, bytes: 0 },
-  state: "closed",
-  isUnread: true,
-} as const;
-
-const isInDoubt = (cartridge: Cartridge | null): boolean =>
-  cartridge === null || cartridge.isUnread === true || cartridge.isUnseen === true;
-
-/** An error that aborts the whole command, rather than only the work on one cartridge. */
-class TapeCommandError extends TapeError {}
-
 export class TapeAdmin {
-  readonly #library: Library | null;
+  readonly #tapes: TapeCommand;
 
   constructor(
     private readonly cartridgeSet: CartridgeSet,
     private readonly writer: Writer,
     private readonly dryRun: boolean,
-    private readonly tell: (result: CartridgeResult) => void,
+    tell: (result: CartridgeResult) => void,
   ) {
-    this.#library = cartridgeSet.loader instanceof Library ? cartridgeSet.loader : null;
-  }
-
-  async #each(barcodes: Iterable<string>, work: (barcode: string) => Promise<CartridgeOutcome>) {
-    for (const barcode of barcodes) {
-      const subject = `cartridge ${barcode}`;
-      try {
-        if (!isBarcode(barcode)) throw new TapeError("a barcode has up to 32 of A-Z, 0-9, _ and -");
-        if (!this.cartridgeSet.env.owns(barcode)) {
-          throw new TapeError("it does not match `barcodes`");
-        }
-        const [result, what] = await work(barcode);
-        this.tell({ barcode, result, message: `${subject}: ${what}` });
-      } catch (e) {
-        if (
-          e instanceof TapeCommandError || !(e instanceof TapeError || e instanceof DamageError)
-        ) throw e;
-        const message = e.message.startsWith(subject) ? e.message : `${subject}: ${e.message}`;
-        this.tell({ barcode, result: "failed", message });
-      }
-    }
-  }
-
-  #known(barcode: string): Cartridge | null {
-    return this.cartridgeSet.records.exist() ? this.cartridgeSet.records.cartridge(barcode) : null;
-  }
-
-  /**
-   * Returns where each of this target's cartridges is in the library. The key is the barcode as it
-   * appears in the records, which may be longer or shorter than the one that the library reports.
-   */
-  async #inventory(): Promise<Map<string, Element>> {
-    const { records, env: { owns } } = this.cartridgeSet, inventory = new Map<string, Element>();
-    const known = records.exist() ? records.cartridges().map(({ barcode }) => barcode) : [];
-    const byBeginning = Map.groupBy(known, (barcode) => barcode.slice(0, 6));
-    for (const element of await this.#library?.status() ?? []) {
-      const reported = element.barcode ?? "";
-      const names = matching(byBeginning.get(reported.slice(0, 6)) ?? [], (name) => name, reported);
-      const barcode = names.length === 1 ? names[0] : reported;
-      if (isBarcode(barcode) && owns(barcode)) inventory.set(barcode, element);
-    }
-    return inventory;
+    this.#tapes = new TapeCommand(cartridgeSet, dryRun, tell);
   }
 
   /** Returns the sorted barcodes of this target's cartridges that can be loaded. */
   async #inside(): Promise<string[]> {
     const isPresent = await this.cartridgeSet.loader.presence();
-    return [...await this.#inventory()].filter(([barcode, { kind }]) =>
+    return [...await this.#tapes.inventory()].filter(([barcode, { kind }]) =>
       kind !== "mail" && isPresent(barcode)
     )
       .map(([barcode]) => barcode).sort();
   }
 
-  /**
-   * Returns the drive that holds the cartridge, or null if none does. Throws if the cartridge is
-   * absent.
-   */
-  async #find(barcode: string): Promise<number | null> {
-    const { cartridgeSet } = this;
-    if (this.dryRun) {
-      const isUnknown = (await this.#library?.unexamined(barcode) ?? []).length > 0;
-      return isUnknown ? null : await cartridgeSet.loader.driveOf(barcode);
-    }
-    return await cartridgeSet.find(barcode).catch((e: unknown) => {
-      if (!(e instanceof AbsentCartridge)) throw e;
-      // Forget which cartridges without barcodes were examined, and search again. Somebody may have
-      // swapped two such cartridges by hand.
-      this.#library?.forgetExamined();
-      return cartridgeSet.find(barcode);
-    });
-  }
-
-  #requireNames(named: readonly string[]): void {
-    if (named.length > 0 || this.#library !== null) return;
-    throw new TapeError("name the cartridges: without a changer no barcodes are read");
-  }
-
   async list({ asksLibrary = true } = {}): Promise<ListedCartridge[]> {
     const { aside, records } = this.cartridgeSet;
-    const inventory = asksLibrary ? await this.#inventory() : new Map<string, Element>();
+    const inventory = asksLibrary ? await this.#tapes.inventory() : new Map<string, Element>();
     const faults = aside.faults(), disabled = aside.disabled();
     const known = new Map((records.exist() ? records.cartridges() : []).map((c) => [c.barcode, c]));
     return [...new Set([...known.keys(), ...inventory.keys()])].sort().map((barcode) => {
@@ -178,7 +98,7 @@ export class TapeAdmin {
     if (this.cartridgeSet.records.exist()) return;
     const { owns, name } = other.env, theirs = cartridgesOf(other)?.filter(owns);
     if (theirs?.length === 0) return;
-    const wanted = named.length > 0 ? named : [...(await this.#inventory()).keys()];
+    const wanted = named.length > 0 ? named : [...(await this.#tapes.inventory()).keys()];
     const shared = wanted.find((barcode) =>
       theirs?.some((b) => isSameBarcode(b, barcode)) ?? owns(barcode)
     );
@@ -197,20 +117,20 @@ export class TapeAdmin {
    * not in the records.
    */
   async label(named: readonly string[], reuses: boolean): Promise<void> {
-    this.#requireNames(named);
+    this.#tapes.requireNames(named);
     if (this.cartridgeSet.records.exist()) this.cartridgeSet.requireRecords();
     const barcodes = named.length > 0
       ? named
-      : (await this.#inside()).filter((b) => !this.#known(b));
-    await this.#each(barcodes, async (barcode) => {
-      if (this.#known(barcode) === null) return await this.#labelNew(barcode);
+      : (await this.#inside()).filter((b) => !this.#tapes.known(b));
+    await this.#tapes.each(barcodes, async (barcode) => {
+      if (this.#tapes.known(barcode) === null) return await this.#labelNew(barcode);
       return reuses ? await this.#reuse(barcode) : ["already", "it is labelled already"];
     });
   }
 
   async #labelNew(barcode: string): Promise<CartridgeOutcome> {
     const { cartridgeSet } = this, { records } = cartridgeSet;
-    await this.#find(barcode);
+    await this.#tapes.find(barcode);
     if (this.dryRun) return ["done", "would be labelled if it is blank"];
     const set = () => records.exist() ? records.get("set") : null;
     const isOwn = (label: Tape["label"]): label is TapeFileHead =>
@@ -321,16 +241,22 @@ export class TapeAdmin {
         if (!(e instanceof TapeError)) throw e;
         cartridgeSet.env.monitor.log(`warning: the newest catalog is not ${where}: ${e.message}`);
       });
-    if (barcodes.some((barcode) => this.#known(barcode)?.state === "open")) await save("on tape");
-    await this.#each(barcodes, async (barcode) => {
-      const element = (await this.#inventory()).get(barcode), known = this.#known(barcode);
+    if (barcodes.some((barcode) => this.#tapes.known(barcode)?.state === "open")) {
+      await save("on tape");
+    }
+    await this.#tapes.each(barcodes, async (barcode) => {
+      const element = (await this.#tapes.inventory()).get(barcode),
+        known = this.#tapes.known(barcode);
       if (element?.kind === "mail") return ["already", `it is in mail slot ${element.nr}`];
-      const drive = await this.#find(barcode);
+      const drive = await this.#tapes.find(barcode);
       if (this.dryRun) return ["done", "would be exported"];
-      if (this.#library === null) {
+      if (this.#tapes.library === null) {
         await cartridgeSet.look({ barcode, purpose: "read" }, (l) => l.unload());
       } else if (drive !== null) await cartridgeSet.drives.empty(drive);
-      const to = await this.#library?.moveToFree("mail", (elements) => inSlot(elements, barcode));
+      const to = await this.#tapes.library?.moveToFree(
+        "mail",
+        (elements) => inSlot(elements, barcode),
+      );
       // Clear an open cartridge's `trouble`, and with it the alert: an exported cartridge is not
       // written to anyway. But if packs on the cartridge are recorded as lost, keep the trouble
       // until the right tape has been loaded.
@@ -344,7 +270,7 @@ export class TapeAdmin {
       return ["done", to ? `exported to mail slot ${to.nr}` : "ejected"];
     });
     // A rebuild learns of an absent cartridge only from a checkpoint in the library, so write one now.
-    if (this.#library !== null && barcodes.some((barcode) => this.#known(barcode))) {
+    if (this.#tapes.library !== null && barcodes.some((barcode) => this.#tapes.known(barcode))) {
       await save("on a cartridge in the library");
     }
   }
@@ -355,15 +281,15 @@ export class TapeAdmin {
    * or is unread or unseen. The check clears its alert.
    */
   async import(named: readonly string[]): Promise<void> {
-    this.#requireNames(named);
-    const waiting = [...await this.#inventory()].flatMap(([b, { kind }]) =>
+    this.#tapes.requireNames(named);
+    const waiting = [...await this.#tapes.inventory()].flatMap(([b, { kind }]) =>
       kind === "mail" ? b : []
     );
-    await this.#each(named.length > 0 ? named : waiting, async (barcode) => {
-      if (!waiting.includes(barcode)) await this.#find(barcode);
+    await this.#tapes.each(named.length > 0 ? named : waiting, async (barcode) => {
+      if (!waiting.includes(barcode)) await this.#tapes.find(barcode);
       if (this.dryRun) return ["done", "would be imported"];
-      await this.#library?.moveToFree("slot", (elements) => inMailSlot(elements, barcode));
-      const known = this.#known(barcode);
+      await this.#tapes.library?.moveToFree("slot", (elements) => inMailSlot(elements, barcode));
+      const known = this.#tapes.known(barcode);
       if (known === null) {
         return ["done", `imported; run ${command("label")} if it is new, else \`rebuild\``];
       }
@@ -380,12 +306,14 @@ export class TapeAdmin {
     const { cartridgeSet } = this;
     cartridgeSet.requireInService(barcode);
     await cartridgeSet.useAtOnce({ barcode, purpose: "read" }, async ({ tape }) => {
-      const { lostFrom, last } = this.#known(barcode)!;
+      const { lostFrom, last } = this.#tapes.known(barcode)!;
       if (Number.isInteger(lostFrom)) await tape.recognize(last);
     });
     cartridgeSet.note(barcode, { trouble: null, lostFrom: null, writeFailures: 0 });
     cartridgeSet.aside.remove((part) => part === cartridgePart(barcode));
-    const unreadable = this.#known(barcode)!.isUnread ? await salvage(cartridgeSet, barcode) : [];
+    const unreadable = this.#tapes.known(barcode)!.isUnread
+      ? await salvage(cartridgeSet, barcode)
+      : [];
     await collectManifests(cartridgeSet, barcode);
     return unreadableText(unreadable);
   }
@@ -398,7 +326,7 @@ export class TapeAdmin {
    */
   forget(barcodes: readonly string[]): Promise<void> {
     const { cartridgeSet } = this, { records } = cartridgeSet;
-    return this.#each(barcodes, async (barcode) => {
+    return this.#tapes.each(barcodes, async (barcode) => {
       const { objects } = records.amountOn(cartridgeSet.known(barcode).barcode);
       if (this.dryRun) return ["done", `would be forgotten with its packs (${objects})`];
       await this.writer.alone(() => records.change(() => records.forget(barcode)));
@@ -408,169 +336,8 @@ export class TapeAdmin {
     });
   }
 
-  /**
-   * Rebuilds the records from the tapes. It reads the named cartridges. If none is named, or the
-   * records are missing, partial or outdated, it also reads the cartridges in the library that may
-   * hold files which the records lack. Of those, it reads the highest barcode first, because that
-   * cartridge probably has the newest checkpoint. Once that checkpoint is applied, only the label
-   * and the manifests must be read from each full cartridge.
-   */
-  async rebuild(named: readonly string[]): Promise<void> {
-    const { cartridgeSet } = this, { records } = cartridgeSet;
-    this.#requireNames(named);
-    const isAnew = !records.exist() || records.get("isPartial") === true;
-    let readsAll = named.length === 0 || isAnew;
-    if (readsAll && !this.dryRun) {
-      this.#library?.forgetExamined();
-      await cartridgeSet.search(null);
-    }
-    // Include the cartridges in unusable drives, because they may hold the newest catalog.
-    const inside = [...await this.#inventory()];
-    const rest = inside.flatMap(([b, { kind }]) => kind === "mail" ? [] : b).sort().reverse();
-    if (isAnew && !this.dryRun) {
-      records.create();
-      records.set("isPartial", true);
-    }
-    // Existing records may come from a backup, and so be older than the tapes.
-    const writable = isAnew ? [] : rest.filter((b) => this.#mayHaveGrown(this.#nameOf(b)));
-    const read = new Set<string>();
-    const isDue = (b: string) =>
-      readsAll && !read.has(b) && (writable.includes(b) || isInDoubt(this.#known(this.#nameOf(b))));
-    let isOutdated = false;
-    const readOne = async (b: string) => {
-      const barcode = this.#nameOf(b), hadNews = isAnew ? () => false : this.#watchForNews(barcode);
-      const outcome = await this.#read(barcode, named.includes(b) || writable.includes(b));
-      if (!isOutdated && hadNews()) {
-        isOutdated = readsAll = true;
-        this.#doubtLabels(barcode);
-      }
-      return outcome;
-    };
-    function* due(): Generator<string> {
-      for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
-        for (const name of [b, ...rest.filter((other) => isSameBarcode(other, b!))]) read.add(name);
-        yield b;
-      }
-    }
-    const lanes = Array.from(
-      { length: Math.max(1, cartridgeSet.aside.drivesToUse().length) },
-      () => this.#each(due(), readOne),
-    );
-    await Promise.allSettled(lanes);
-    await Promise.all(lanes);
-    if (this.dryRun) return;
-    records.set("isPartial", null);
-    if (!records.exist()) {
-      throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
-    }
-    records.storeNotes();
-    this.#reportSkipped(read, { doubtsOpen: readsAll && !isAnew });
-  }
-
-  /** Reports each cartridge that may have unrecorded packs, and that the rebuild has not `read`. */
-  #reportSkipped(read: ReadonlySet<string>, { doubtsOpen }: { doubtsOpen: boolean }): void {
-    for (const { barcode, state, isUnread } of this.cartridgeSet.requireRecords().cartridges()) {
-      if (!isUnread && !(doubtsOpen && state === "open")) continue;
-      if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
-      const advice = `run ${command(`rebuild ${barcode}`)} when it is there`;
-      const why = isUnread
-        ? `may have newer packs, and was not read: ${advice}, or \`forget\``
-        : `is open, and was not read: if the records may be older than the tapes, ${advice}`;
-      this.tell({ barcode, result: "failed", message: `cartridge ${barcode} ${why}` });
-    }
-  }
-
-  /**
-   * Whether the cartridge could take files, according to the records: it is open, or has no packs
-   * and so may have been reused.
-   */
-  #mayHaveGrown(barcode: string): boolean {
-    const { aside, records } = this.cartridgeSet, known = this.#known(barcode);
-    if (known === null || known.trouble) return false;
-    if (aside.disabled().includes(cartridgePart(barcode))) return false;
-    return known.state === "open" || records.amountOn(barcode).objects === 0;
-  }
-
-  /**
-   * Call this before reading a cartridge. The returned function tells afterwards whether the
-   * cartridge had files that were written after the records, which are then outdated.
-   */
-  #watchForNews(barcode: string): () => boolean {
-    const { records } = this.cartridgeSet, before = this.#known(barcode);
-    const serial = records.get("serial") ?? 0;
-    return () => {
-      const after = this.#known(barcode);
-      if (after?.id === before?.id && after?.files === before?.files) return false;
-      // A cartridge that was forgotten, damaged or never read may have unrecorded files that are old.
-      return !isInDoubt(before) && !before!.trouble || (records.get("serial") ?? 0) > serial;
-    };
-  }
-
-  /** Notes that any full or closed cartridge but `seen` may have been reused since it was recorded. */
-  #doubtLabels(seen: string): void {
-    const { records } = this.cartridgeSet;
-    records.atomically(() => {
-      for (const { barcode, state, trouble } of records.cartridges()) {
-        if (state === "open" || trouble || barcode === seen) continue;
-        records.update(barcode, { isUnseen: true });
-      }
-    });
-  }
-
-  /**
-   * Returns the records' spelling of a barcode that the library has reported, or `reported` if
-   * there is no single match.
-   */
-  #nameOf(reported: string): string {
-    const { records } = this.cartridgeSet;
-    const known = records.exist()
-      ? records.cartridges("barcode GLOB ?", `${reported.slice(0, 6)}*`)
-      : [];
-    const [one, other] = matching(known, ({ barcode }) => barcode, reported);
-    return one === undefined || other !== undefined ? reported : one.barcode;
-  }
-
-  async #othersText(): Promise<string> {
-    const other = (await this.#library?.status())
-      ?.find(({ barcode }) => isBarcode(barcode) && !this.cartridgeSet.env.owns(barcode!));
-    return other === undefined
-      ? ""
-      : `, but \`barcodes\` leaves out some, such as ${other.barcode}: ` +
-        "mind that a library can be set to report six characters or eight";
-  }
-
-  async #read(reported: string, isNamed: boolean): Promise<CartridgeOutcome> {
-    const { cartridgeSet } = this, { records } = cartridgeSet;
-    if (this.dryRun) return ["done", "would be read"];
-    if (!(await this.#inventory()).has(reported)) await this.#find(reported);
-    // Add a placeholder first. If reading fails, the records then show that this cartridge may hold
-    // packs.
-    if (records.cartridge(reported) === null) records.put({ barcode: reported, ...NO_LABEL_YET });
-    let barcode = reported;
-    const label = await cartridgeSet.look({ barcode, purpose: "read" }, async (lease) => {
-      const { label } = lease.tape;
-      if (typeof label === "object" && isSameBarcode(label.barcode, reported)) {
-        barcode = label.barcode;
-      }
-      if (barcode !== reported) await lease.close();
-      return label;
-    }).catch((e: unknown) => {
-      if (!(e instanceof UnfitCartridge) || !records.cartridge(reported)?.isUnread) throw e;
-      const advice = `if no drive ever reads it, run ${command(`forget ${reported}`)}`;
-      throw new TapeError(`${e.message}; ${advice}`);
-    });
-    if (records.cartridge(reported)?.id === NO_LABEL_YET.id) records.forget(reported);
-    const isOfASet = typeof label === "object" && !isScratch(label);
-    if (isOfASet && records.get("set") === null) records.set("set", label.set);
-    const set = records.get("set");
-    if (records.cartridge(barcode) === null && (label as TapeFileHead).set !== set) {
-      return ["already", `it is ${describe(label, set)}`];
-    }
-    await cartridgeSet.useAtOnce({ barcode, purpose: "read" }, () => Promise.resolve());
-    const isToBeRead = isNamed || records.cartridge(barcode)!.isUnread;
-    const unreadable = unreadableText(isToBeRead ? await salvage(cartridgeSet, barcode) : []);
-    await collectManifests(cartridgeSet, barcode);
-    return ["done", `read; packs on it: ${records.amountOn(barcode).objects}${unreadable}`];
+  rebuild(named: readonly string[]): Promise<void> {
+    return new Rebuild(this.#tapes).run(named);
   }
 }
 

@@ -1,0 +1,194 @@
+/**
+ * Implements `scoutfs archive tape rebuild`, which reads the cartridges to restore a tape target's
+ * records (records.ts) after they were lost, or to update records that are older than the tapes.
+ *
+ * Invariant: records that a rebuild has created count as partial until it has tried each cartridge
+ * in the library, so the next rebuild completes one that was interrupted.
+ */
+
+import { isSameBarcode, matching } from "./barcodes.ts";
+import { describe } from "./cartridge_set.ts";
+import { type CartridgeOutcome, isInDoubt, type TapeCommand } from "./command.ts";
+import { command, TapeError, UnfitCartridge } from "./hardware.ts";
+import { isBarcode, type TapeFileHead } from "./layout.ts";
+import { collectManifests, salvage, unreadableText } from "./salvage.ts";
+import { cartridgePart } from "./set_aside.ts";
+import { isScratch } from "./tape.ts";
+
+const NO_LABEL_YET = {
+  ...{ id: "", serial: 0, files: 0, last: 0, bytes: 0 },
+  state: "closed",
+  isUnread: true,
+} as const;
+
+export class Rebuild {
+  constructor(private readonly tapes: TapeCommand) {}
+
+  /**
+   * Rebuilds the records from the tapes. It reads the named cartridges. If none is named, or the
+   * records are missing, partial or outdated, it also reads the cartridges in the library that may
+   * hold files which the records lack. Of those, it reads the highest barcode first, because that
+   * cartridge probably has the newest checkpoint. Once that checkpoint is applied, only the label
+   * and the manifests must be read from each full cartridge.
+   */
+  async run(named: readonly string[]): Promise<void> {
+    const { cartridgeSet } = this.tapes, { records } = cartridgeSet;
+    this.tapes.requireNames(named);
+    const isAnew = !records.exist() || records.get("isPartial") === true;
+    let readsAll = named.length === 0 || isAnew;
+    if (readsAll && !this.tapes.dryRun) {
+      this.tapes.library?.forgetExamined();
+      await cartridgeSet.search(null);
+    }
+    // Include the cartridges in unusable drives, because they may hold the newest catalog.
+    const inside = [...await this.tapes.inventory()];
+    const rest = inside.flatMap(([b, { kind }]) => kind === "mail" ? [] : b).sort().reverse();
+    if (isAnew && !this.tapes.dryRun) {
+      records.create();
+      records.set("isPartial", true);
+    }
+    // Existing records may come from a backup, and so be older than the tapes.
+    const writable = isAnew ? [] : rest.filter((b) => this.#mayHaveGrown(this.#nameOf(b)));
+    const read = new Set<string>();
+    const isDue = (b: string) =>
+      readsAll && !read.has(b) &&
+      (writable.includes(b) || isInDoubt(this.tapes.known(this.#nameOf(b))));
+    let isOutdated = false;
+    const readOne = async (b: string) => {
+      const barcode = this.#nameOf(b), hadNews = isAnew ? () => false : this.#watchForNews(barcode);
+      const outcome = await this.#read(barcode, named.includes(b) || writable.includes(b));
+      if (!isOutdated && hadNews()) {
+        isOutdated = readsAll = true;
+        this.#doubtLabels(barcode);
+      }
+      return outcome;
+    };
+    function* due(): Generator<string> {
+      for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
+        for (const name of [b, ...rest.filter((other) => isSameBarcode(other, b!))]) read.add(name);
+        yield b;
+      }
+    }
+    const lanes = Array.from(
+      { length: Math.max(1, cartridgeSet.aside.drivesToUse().length) },
+      () => this.tapes.each(due(), readOne),
+    );
+    await Promise.allSettled(lanes);
+    await Promise.all(lanes);
+    if (this.tapes.dryRun) return;
+    records.set("isPartial", null);
+    if (!records.exist()) {
+      throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
+    }
+    records.storeNotes();
+    this.#reportSkipped(read, { doubtsOpen: readsAll && !isAnew });
+  }
+
+  /** Reports each cartridge that may have unrecorded packs, and that the rebuild has not `read`. */
+  #reportSkipped(read: ReadonlySet<string>, { doubtsOpen }: { doubtsOpen: boolean }): void {
+    for (
+      const { barcode, state, isUnread } of this.tapes.cartridgeSet.requireRecords().cartridges()
+    ) {
+      if (!isUnread && !(doubtsOpen && state === "open")) continue;
+      if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
+      const advice = `run ${command(`rebuild ${barcode}`)} when it is there`;
+      const why = isUnread
+        ? `may have newer packs, and was not read: ${advice}, or \`forget\``
+        : `is open, and was not read: if the records may be older than the tapes, ${advice}`;
+      this.tapes.tell({ barcode, result: "failed", message: `cartridge ${barcode} ${why}` });
+    }
+  }
+
+  /**
+   * Whether the cartridge could take files, according to the records: it is open, or has no packs
+   * and so may have been reused.
+   */
+  #mayHaveGrown(barcode: string): boolean {
+    const { aside, records } = this.tapes.cartridgeSet, known = this.tapes.known(barcode);
+    if (known === null || known.trouble) return false;
+    if (aside.disabled().includes(cartridgePart(barcode))) return false;
+    return known.state === "open" || records.amountOn(barcode).objects === 0;
+  }
+
+  /**
+   * Call this before reading a cartridge. The returned function tells afterwards whether the
+   * cartridge had files that were written after the records, which are then outdated.
+   */
+  #watchForNews(barcode: string): () => boolean {
+    const { records } = this.tapes.cartridgeSet, before = this.tapes.known(barcode);
+    const serial = records.get("serial") ?? 0;
+    return () => {
+      const after = this.tapes.known(barcode);
+      if (after?.id === before?.id && after?.files === before?.files) return false;
+      // A cartridge that was forgotten, damaged or never read may have unrecorded files that are old.
+      return !isInDoubt(before) && !before!.trouble || (records.get("serial") ?? 0) > serial;
+    };
+  }
+
+  /** Notes that any full or closed cartridge but `seen` may have been reused since it was recorded. */
+  #doubtLabels(seen: string): void {
+    const { records } = this.tapes.cartridgeSet;
+    records.atomically(() => {
+      for (const { barcode, state, trouble } of records.cartridges()) {
+        if (state === "open" || trouble || barcode === seen) continue;
+        records.update(barcode, { isUnseen: true });
+      }
+    });
+  }
+
+  /**
+   * Returns the records' spelling of a barcode that the library has reported, or `reported` if
+   * there is no single match.
+   */
+  #nameOf(reported: string): string {
+    const { records } = this.tapes.cartridgeSet;
+    const known = records.exist()
+      ? records.cartridges("barcode GLOB ?", `${reported.slice(0, 6)}*`)
+      : [];
+    const [one, other] = matching(known, ({ barcode }) => barcode, reported);
+    return one === undefined || other !== undefined ? reported : one.barcode;
+  }
+
+  async #othersText(): Promise<string> {
+    const other = (await this.tapes.library?.status())
+      ?.find(({ barcode }) => isBarcode(barcode) && !this.tapes.cartridgeSet.env.owns(barcode!));
+    return other === undefined
+      ? ""
+      : `, but \`barcodes\` leaves out some, such as ${other.barcode}: ` +
+        "mind that a library can be set to report six characters or eight";
+  }
+
+  async #read(reported: string, isNamed: boolean): Promise<CartridgeOutcome> {
+    const { cartridgeSet } = this.tapes, { records } = cartridgeSet;
+    if (this.tapes.dryRun) return ["done", "would be read"];
+    if (!(await this.tapes.inventory()).has(reported)) await this.tapes.find(reported);
+    // Add a placeholder first. If reading fails, the records then show that this cartridge may hold
+    // packs.
+    if (records.cartridge(reported) === null) records.put({ barcode: reported, ...NO_LABEL_YET });
+    let barcode = reported;
+    const label = await cartridgeSet.look({ barcode, purpose: "read" }, async (lease) => {
+      const { label } = lease.tape;
+      if (typeof label === "object" && isSameBarcode(label.barcode, reported)) {
+        barcode = label.barcode;
+      }
+      if (barcode !== reported) await lease.close();
+      return label;
+    }).catch((e: unknown) => {
+      if (!(e instanceof UnfitCartridge) || !records.cartridge(reported)?.isUnread) throw e;
+      const advice = `if no drive ever reads it, run ${command(`forget ${reported}`)}`;
+      throw new TapeError(`${e.message}; ${advice}`);
+    });
+    if (records.cartridge(reported)?.id === NO_LABEL_YET.id) records.forget(reported);
+    const isOfASet = typeof label === "object" && !isScratch(label);
+    if (isOfASet && records.get("set") === null) records.set("set", label.set);
+    const set = records.get("set");
+    if (records.cartridge(barcode) === null && (label as TapeFileHead).set !== set) {
+      return ["already", `it is ${describe(label, set)}`];
+    }
+    await cartridgeSet.useAtOnce({ barcode, purpose: "read" }, () => Promise.resolve());
+    const isToBeRead = isNamed || records.cartridge(barcode)!.isUnread;
+    const unreadable = unreadableText(isToBeRead ? await salvage(cartridgeSet, barcode) : []);
+    await collectManifests(cartridgeSet, barcode);
+    return ["done", `read; packs on it: ${records.amountOn(barcode).objects}${unreadable}`];
+  }
+}
