@@ -22,6 +22,7 @@ import { amountText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 import { endsWithin } from "./silence.ts";
 import { systemWallClock } from "../../archive/host/wall_clock.ts";
+import { realPath } from "../../fs/sys/paths.ts";
 
 export interface TapeOptions extends DryRun {
   readonly target?: string;
@@ -127,6 +128,13 @@ async function test(
   if (failures > 0) report.problem(`steps that failed: ${failures}`);
 }
 
+/** Whether two targets have a drive or changer in common. Otherwise equal barcodes mean nothing. */
+function shareDevice(one: TapeSettings, other: TapeSettings): boolean {
+  const devicesOf = ({ drives, changer }: TapeSettings) =>
+    new Set([drives, changer ?? []].flat().map(realPath));
+  return !devicesOf(one).isDisjointFrom(devicesOf(other));
+}
+
 export async function tape(
   report: Report,
   verb: TapeVerb,
@@ -174,8 +182,9 @@ export async function tape(
   const admin = new TapeAdmin(target.cartridgeSet, target.writer, options.dryRun ?? false, tell);
   for (const [otherName, settings] of all) {
     if (otherName === name || verb !== "label" && verb !== "rebuild") continue;
+    if (!shareDevice(settings, all.get(name)!)) continue;
     using other = openTapes(otherName, settings, around);
-    await target.attempt(() => admin.requireApartFrom(other.cartridgeSet, barcodes));
+    await target.attempt(() => admin.requireApartFrom(other.cartridgeSet, verb, barcodes));
   }
   await target.attempt(() => perform(report, admin, verb, barcodes, options));
   if (verb === "list") {

@@ -71,6 +71,12 @@ procedureTest(
   }
   ${examples("tape label", "tape", "tape list", "tape save", "tape rebuild", "tape disable")}
   ${examples("tape enable", "tape test", "tape export", "tape import")}
+  # A second target is kept off these cartridges, unless it is in another library.
+  echo 'same = { changer = "/srv/changer", drives = ["/srv/drive2"], records = "/srv/same.db" }' >>$TOML
+  echo 'apart = { changer = "/srv/changer3", drives = ["/srv/drive3"], records = "/srv/apart.db" }' >>$TOML
+  fails 1 'A00001L9 belongs to target lto' scoutfs archive tape rebuild --target same --dry-run
+  has "$(scoutfs archive tape rebuild --target apart --dry-run)" 'A00001L9: would be read'
+  sed -i '/^same =/d; /^apart =/d' $TOML
   rm -r tapes/A00001L9
   ${examples("tape forget")}`,
 );

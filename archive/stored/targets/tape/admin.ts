@@ -92,13 +92,20 @@ export class TapeAdmin {
   /**
    * Throws if this target has no records yet, and would take a cartridge that `other` still uses.
    * Both would then have one set of cartridges, and each would apply the other's checkpoints. If
-   * the records of `other` cannot be read, it may use any cartridge that its `barcodes` match.
+   * the records of `other` cannot be read, assume that `other` uses every cartridge that its
+   * `barcodes` match.
    */
-  async requireApartFrom(other: CartridgeSet, named: readonly string[]): Promise<void> {
+  async requireApartFrom(
+    other: CartridgeSet,
+    verb: "label" | "rebuild",
+    named: readonly string[],
+  ): Promise<void> {
     if (this.cartridgeSet.records.exist()) return;
     const { owns, name } = other.env, theirs = cartridgesOf(other)?.filter(owns);
     if (theirs?.length === 0) return;
-    const wanted = named.length > 0 ? named : [...(await this.#tapes.inventory()).keys()];
+    // A first rebuild reads the whole library, even if cartridges are named.
+    const takesAll = verb === "rebuild" || named.length === 0;
+    const wanted = takesAll ? [...named, ...(await this.#tapes.inventory()).keys()] : named;
     const shared = wanted.find((barcode) =>
       theirs?.some((b) => isSameBarcode(b, barcode)) ?? owns(barcode)
     );
@@ -222,27 +229,42 @@ export class TapeAdmin {
 
   // ---- moving ----
 
+  #isSaveDue(): boolean {
+    const { records } = this.cartridgeSet;
+    return records.get("unsavedSince") !== null || records.isCheckpointLost();
+  }
+
   /**
    * Writes a checkpoint if the records have changes that are not on tape, or if the last checkpoint
    * was lost. Returns whether one was due.
    */
   async save(): Promise<boolean> {
-    const records = this.cartridgeSet.requireRecords();
-    const isDue = records.get("unsavedSince") !== null || records.isCheckpointLost();
+    this.cartridgeSet.requireRecords();
+    const isDue = this.#isSaveDue();
     if (isDue && !this.dryRun) await this.writer.alone(() => this.writer.save());
     return isDue;
   }
 
+  /** Only warns if saving fails, since that failure may be the reason for exporting a cartridge. */
+  async #saveOrWarn(where: string): Promise<void> {
+    const { records, env: { monitor } } = this.cartridgeSet;
+    const warn = (why: string) =>
+      monitor.log(`warning: the newest catalog is not ${where}: ${why}`);
+    // A new checkpoint would supersede a newer catalog on a cartridge that is still to be read.
+    if (records.get("doubtedCheckpoint") === (records.get("checkpoint") ?? 0)) {
+      if (this.#isSaveDue()) warn(`${command("rebuild")} has not read all cartridges yet`);
+      return;
+    }
+    await this.save().catch((e: unknown) => {
+      if (!(e instanceof TapeError)) throw e;
+      warn(e.message);
+    });
+  }
+
   async export(barcodes: readonly string[]): Promise<void> {
     const { cartridgeSet } = this, { records } = cartridgeSet;
-    // Only warn if saving fails, since that failure may be the reason for exporting the cartridge.
-    const save = (where: string) =>
-      this.save().catch((e: unknown) => {
-        if (!(e instanceof TapeError)) throw e;
-        cartridgeSet.env.monitor.log(`warning: the newest catalog is not ${where}: ${e.message}`);
-      });
     if (barcodes.some((barcode) => this.#tapes.known(barcode)?.state === "open")) {
-      await save("on tape");
+      await this.#saveOrWarn("on tape");
     }
     await this.#tapes.each(barcodes, async (barcode) => {
       const element = (await this.#tapes.inventory()).get(barcode),
@@ -271,7 +293,7 @@ export class TapeAdmin {
     });
     // A rebuild learns of an absent cartridge only from a checkpoint in the library, so write one now.
     if (this.#tapes.library !== null && barcodes.some((barcode) => this.#tapes.known(barcode))) {
-      await save("on a cartridge in the library");
+      await this.#saveOrWarn("on a cartridge in the library");
     }
   }
 

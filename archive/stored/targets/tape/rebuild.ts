@@ -2,8 +2,8 @@
  * Implements `scoutfs archive tape rebuild`, which reads the cartridges to restore a tape target's
  * records (records.ts) after they were lost, or to update records that are older than the tapes.
  *
- * Invariant: records that a rebuild has created count as partial until it has tried each cartridge
- * in the library, so the next rebuild completes one that was interrupted.
+ * Invariant: the next rebuild completes one that was interrupted. For that, the records themselves
+ * say that they are partial (`isPartial`), or may be outdated (`unfinishedRebuild`).
  */
 
 import { isSameBarcode, matching } from "./barcodes.ts";
@@ -22,6 +22,9 @@ const NO_LABEL_YET = {
 } as const;
 
 export class Rebuild {
+  /** Whether a cartridge that should be read has failed, or is absent. */
+  #hasFailed = false;
+
   constructor(private readonly tapes: TapeCommand) {}
 
   /**
@@ -35,7 +38,8 @@ export class Rebuild {
     const { cartridgeSet } = this.tapes, { records } = cartridgeSet;
     this.tapes.requireNames(named);
     const isAnew = !records.exist() || records.get("isPartial") === true;
-    let readsAll = named.length === 0 || isAnew;
+    let isOutdated = !isAnew && !this.tapes.dryRun && this.#begin();
+    let readsAll = named.length === 0 || isAnew || isOutdated;
     if (readsAll && !this.tapes.dryRun) {
       this.tapes.library?.forgetExamined();
       await cartridgeSet.search(null);
@@ -53,15 +57,19 @@ export class Rebuild {
     const isDue = (b: string) =>
       readsAll && !read.has(b) &&
       (writable.includes(b) || isInDoubt(this.tapes.known(this.#nameOf(b))));
-    let isOutdated = false;
     const readOne = async (b: string) => {
       const barcode = this.#nameOf(b), hadNews = isAnew ? () => false : this.#watchForNews(barcode);
-      const outcome = await this.#read(barcode, named.includes(b) || writable.includes(b));
-      if (!isOutdated && hadNews()) {
-        isOutdated = readsAll = true;
-        this.#doubtLabels(barcode);
+      try {
+        return await this.#read(barcode, named.includes(b) || writable.includes(b));
+      } catch (e) {
+        this.#hasFailed = true;
+        throw e;
+      } finally {
+        if (!isOutdated && hadNews()) {
+          isOutdated = readsAll = true;
+          this.#noteOutdated(barcode);
+        }
       }
-      return outcome;
     };
     function* due(): Generator<string> {
       for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
@@ -81,20 +89,40 @@ export class Rebuild {
       throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
     }
     records.storeNotes();
+    if (!isOutdated || !this.#hasFailed) records.set("unfinishedRebuild", null);
     this.#reportSkipped(read, { doubtsOpen: readsAll && !isAnew });
+    if (this.#hasFailed) records.set("doubtedCheckpoint", records.get("checkpoint") ?? 0);
+    else if (readsAll) records.set("doubtedCheckpoint", null);
+  }
+
+  /**
+   * Notes in existing records that a rebuild has begun. Returns whether an earlier rebuild, which
+   * did not finish, has shown the records to be outdated.
+   */
+  #begin(): boolean {
+    const { records } = this.tapes.cartridgeSet;
+    const earlier = records.get("unfinishedRebuild"), serial = records.get("serial") ?? 0;
+    if (earlier?.isOutdated) return true;
+    // The earlier rebuild may have been killed just after it recorded newer files.
+    if (earlier !== null && serial > earlier.serial) {
+      this.#noteOutdated(null);
+      return true;
+    }
+    records.set("unfinishedRebuild", { serial, isOutdated: false });
+    return false;
   }
 
   /** Reports each cartridge that may have unrecorded packs, and that the rebuild has not `read`. */
   #reportSkipped(read: ReadonlySet<string>, { doubtsOpen }: { doubtsOpen: boolean }): void {
-    for (
-      const { barcode, state, isUnread } of this.tapes.cartridgeSet.requireRecords().cartridges()
-    ) {
+    const records = this.tapes.cartridgeSet.requireRecords();
+    for (const { barcode, state, isUnread } of records.cartridges()) {
       if (!isUnread && !(doubtsOpen && state === "open")) continue;
       if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
       const advice = `run ${command(`rebuild ${barcode}`)} when it is there`;
       const why = isUnread
         ? `may have newer packs, and was not read: ${advice}, or \`forget\``
         : `is open, and was not read: if the records may be older than the tapes, ${advice}`;
+      this.#hasFailed = true;
       this.tapes.tell({ barcode, result: "failed", message: `cartridge ${barcode} ${why}` });
     }
   }
@@ -120,15 +148,20 @@ export class Rebuild {
     return () => {
       const after = this.tapes.known(barcode);
       if (after?.id === before?.id && after?.files === before?.files) return false;
-      // A cartridge that was forgotten, damaged or never read may have unrecorded files that are old.
+      // The new files on a forgotten, damaged or unread cartridge may be old ones that were never
+      // recorded. They prove the records outdated only if they raise the highest serial.
       return !isInDoubt(before) && !before!.trouble || (records.get("serial") ?? 0) > serial;
     };
   }
 
-  /** Notes that any full or closed cartridge but `seen` may have been reused since it was recorded. */
-  #doubtLabels(seen: string): void {
+  /**
+   * Notes that the records are outdated, and marks the full and closed cartridges as unseen, because
+   * they may have been reused. Skips the cartridge `seen`, and those that have a `trouble`.
+   */
+  #noteOutdated(seen: string | null): void {
     const { records } = this.tapes.cartridgeSet;
     records.atomically(() => {
+      records.set("unfinishedRebuild", { serial: records.get("serial") ?? 0, isOutdated: true });
       for (const { barcode, state, trouble } of records.cartridges()) {
         if (state === "open" || trouble || barcode === seen) continue;
         records.update(barcode, { isUnseen: true });

@@ -120,6 +120,16 @@ interface TapeSetFacts extends TapeNotes {
   /** True while a rebuild that began without records has not finished. */
   isPartial: boolean;
   /**
+   * Set while a rebuild of existing records has not finished. `serial` is the highest serial that
+   * the records knew when it began. `isOutdated` says that they have proved older than the tapes.
+   */
+  unfinishedRebuild: { serial: number; isOutdated: boolean };
+  /**
+   * The value of `checkpoint` when a rebuild last ended without having read all that it should. As
+   * long as the two are equal, an unread cartridge may have a newer checkpoint.
+   */
+  doubtedCheckpoint: number;
+  /**
    * True if a cartridge was taken out of use because writes to it failed, and no write has
    * succeeded since. The drive is then suspected, so further write failures only set their
    * cartridges aside for a while.

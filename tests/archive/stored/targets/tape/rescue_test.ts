@@ -101,6 +101,53 @@ Deno.test("tape: old records are caught up from one named cartridge, and an abse
   assert.doesNotMatch(report, /forget/);
 });
 
+for (const at of [1, 2, 3, 4, 6, 9, 14, 20]) {
+  Deno.test(`tape: a repeated rebuild of old records completes one that was killed at read ${at}`, async () => {
+    await using site = await TapeSite.begin();
+    site.file("old");
+    await site.once();
+    const putBack = backUp(site);
+    site.files(24, 400_000);
+    await site.copy();
+    const packs = await keysOf(site.target(), "packs/");
+    const last = /(\w+) open/.exec(await site.states())![1];
+    await site.loseAll();
+    putBack();
+    site.before(/tape: read$/, () => site.killAll(), at);
+    await assert.rejects(rebuild(site, last), /killed/);
+    await site.endAll();
+    assert.doesNotMatch(await rebuild(site, last), /failed/);
+    assert.deepEqual(await keysOf(site.target(), "packs/"), packs);
+  });
+}
+
+Deno.test("tape: an export does not supersede the catalog on a cartridge that a rebuild waits for", async () => {
+  await using site = await TapeSite.begin({ cartridges: 3 });
+  site.files(12, 400_000);
+  await site.once();
+  site.file("unsaved");
+  await site.copy();
+  assert.match(await site.states(), /^A01 full, A02 open/);
+  const putBack = backUp(site);
+  site.disk.rename(site.disk.at("unsaved"), site.disk.at("renamed"));
+  await site.once();
+  const before = site.contents();
+  // Export the empty cartridge first, so that only A02 has the newest catalog.
+  await site.admin((admin) => admin.export(["A03"]));
+  await site.admin((admin) => admin.export(["A02"]));
+  await site.admin((admin) => admin.import(["A03"]));
+  await site.loseAll();
+  putBack();
+  assert.match(await rebuild(site), /failed: cartridge A02 is open/);
+  await site.admin((admin) => admin.export(["A01"]));
+  assert.match(site.log.join("\n"), /newest catalog is not .* has not read all cartridges yet/);
+  await site.admin((admin) => admin.import([]));
+  assert.doesNotMatch(await rebuild(site), /failed/);
+  assert.deepEqual(await site.restoreAll(), []);
+  await site.stage();
+  assert.deepEqual(site.contents(), before);
+});
+
 Deno.test("tape: the cartridges in the library know a full one that has just been exported", async () => {
   await using site = await TapeSite.begin({ cartridges: 5 });
   await site.admin((admin) => admin.forget(["A02", "A03", "A04", "A05"]));
@@ -123,9 +170,20 @@ Deno.test("tape: a new target may not take the cartridges that another one uses"
   await site.admin((admin) => admin.label([], false));
   using first = site.target();
   const check = (...named: string[]) =>
-    site.admin((admin) => admin.requireApartFrom(first.cartridgeSet, named), { name: "lto2" });
+    site.admin((admin) => admin.requireApartFrom(first.cartridgeSet, "label", named), {
+      name: "lto2",
+    });
   await assert.rejects(check("B01", "A02"), /cartridge A02 belongs to target lto: /);
   assert.equal(await check(), "");
+
+  // With `barcodes` that overlap, a first rebuild would read the other's cartridges, named or not.
+  const overlapping = (verb: "label" | "rebuild") =>
+    site.admin((admin) => admin.requireApartFrom(first.cartridgeSet, verb, ["B01"]), {
+      name: "lto2",
+      owns: () => true,
+    });
+  assert.equal(await overlapping("label"), "");
+  await assert.rejects(overlapping("rebuild"), /cartridge A0. belongs to target lto: /);
 
   site.library.records.get("lto")!.exec("ALTER TABLE cartridges RENAME COLUMN barcode TO lost");
   await assert.rejects(check("B01", "A02"), /A02 may belong to target lto, whose records cannot /);

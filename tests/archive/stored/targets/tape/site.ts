@@ -29,6 +29,13 @@ export interface Layout {
   readonly hasChanger?: boolean;
 }
 
+interface AdminOptions {
+  readonly name?: string;
+  readonly dryRun?: boolean;
+  /** Replaces the target's `barcodes`. */
+  readonly owns?: (barcode: string) => boolean;
+}
+
 export class TapeSite extends Rig implements AsyncDisposable {
   readonly library: ModelLibrary;
   /** No sleep of a process is shorter, so that polling costs little. The drives' are exact. */
@@ -100,8 +107,12 @@ export class TapeSite extends Rig implements AsyncDisposable {
   }
 
   /** Returns what it told. */
-  async admin(work: (admin: TapeAdmin) => Promise<unknown>, { name = "lto", dryRun = false } = {}) {
+  async admin(
+    work: (admin: TapeAdmin) => Promise<unknown>,
+    { name = "lto", dryRun = false, owns }: AdminOptions = {},
+  ) {
     using target = this.target(name);
+    if (owns) Object.assign(target.cartridgeSet.env, { owns });
     const lines: string[] = [];
     const admin = new TapeAdmin(
       target.cartridgeSet,
