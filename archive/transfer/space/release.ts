@@ -39,7 +39,8 @@ import { blocksOf, without } from "../read/compare.ts";
 import { canBeWritten, headOf, type Obstacle, ReleaseCheck, spaceOf } from "./obstacle.ts";
 
 /** Returns what a command reports about a file that has this obstacle. */
-function outcomeOf({ zone, targets }: Agent, file: SurveyedFile, obstacle: Obstacle): Outcome {
+function outcomeOf(check: ReleaseCheck, file: SurveyedFile, obstacle: Obstacle): Outcome {
+  const { zone, targets } = check.agent;
   switch (obstacle.kind) {
     case "nothing to free":
       return outcome(file, "already");
@@ -78,9 +79,11 @@ function outcomeOf({ zone, targets }: Agent, file: SurveyedFile, obstacle: Obsta
     case "records unreadable":
       return outcome(file, "failed", `its copies cannot be checked: ${obstacle.error.message}`);
     case "unreachable": {
-      // Waiting does not help if only another host has the target's drives.
+      // A command would wait in vain if only another host has the target's drives. For the agent
+      // that is no failure, since the agent on that host releases the file.
       const isElsewhere = targets.get(obstacle.targets[0]) instanceof ElsewhereTarget;
-      return outcome(file, isElsewhere ? "failed" : "later", obstacle.reason);
+      const fails = isElsewhere && check.purpose !== "automatic";
+      return outcome(file, fails ? "failed" : "later", obstacle.reason);
     }
     case "lacks copy":
       return outcome(file, "later", obstacle.reason);
@@ -130,7 +133,7 @@ async function checkAndRelease(
   for (const file of files) {
     if (bytes >= enough) break;
     const obstacle = await check.obstacleTo(file, dryRun ? "targets" : "data");
-    if (obstacle !== null) tell(outcomeOf(agent, file, obstacle));
+    if (obstacle !== null) tell(outcomeOf(check, file, obstacle));
     else bytes += spaceOf(chosen[chosen.length] = file);
   }
   const failures = dryRun || chosen.length === 0 ? [] : await release(check, chosen);
@@ -142,7 +145,7 @@ async function checkAndRelease(
     }
     bytes -= spaceOf(file);
     if (failure.errno === ESTALE) tell(outcome(file, "later", "it is being changed"));
-    else if (failure.errno === EBUSY) tell(outcomeOf(agent, file, { kind: "open for writing" }));
+    else if (failure.errno === EBUSY) tell(outcomeOf(check, file, { kind: "open for writing" }));
     else if (failure.errno === EEXIST) tell(outcome(file, "later", "it has just been requested"));
     else if (failure.errno !== ENOENT) tell(outcome(file, "failed", failure.message));
   });

@@ -100,7 +100,9 @@ async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
     // stamps it, so this entry is the only one.
     if (originNames([...file.info.xattrs.keys()]).length > 0) continue;
     const obstacle = await check.obstacleTo(file, "inode");
-    if (obstacle?.kind === "pins unreadable" || obstacle?.kind === "agent files unknown") continue;
+    // This obstacle holds up every file, so fail the whole pass, which then reports the cause.
+    if (obstacle?.kind === "agent files unknown") throw obstacle.error;
+    if (obstacle?.kind === "pins unreadable") continue;
     if (!isForReleasing(file) || file.stamp === null) changes.push({ ino, remove });
     // Pinned files leave the queue. Otherwise each pass would read all of them again.
     else if (obstacle?.kind === "pinned") {

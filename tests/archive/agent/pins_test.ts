@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { agentOf } from "../../../archive/agent.ts";
+import { ElsewhereTarget } from "../../../archive/base/elsewhere.ts";
 import { EAGAIN, EIO } from "../../../format/errno.ts";
 import { S_IFDIR } from "../../../format/linux.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
@@ -145,11 +146,23 @@ Deno.test("nothing is released while the agent cannot find a file that it needs"
   for (const errno of [EAGAIN, EIO]) {
     const agent = agentOf({ ...archive, inodesAmong: () => Promise.reject(errnoError(errno)) });
     await releaseBatch(agent, files, ({ result }) => told.push(result), { force: true });
-    await releasePass({ ...agent, policy });
+    await assert.rejects(releasePass({ ...agent, policy }), { errno });
   }
   assert.deepEqual([told, f.isOffline()], [["later", "failed"], false]);
   await releasePass({ ...agentOf(archive), policy });
   assert.equal(f.isOffline(), true);
+});
+
+Deno.test("without a target's drives, a command fails to release, and the agent logs no failure", async () => {
+  const rig = await Rig.make(), f = rig.file("f");
+  await rig.copy();
+  const archive = await rig.archive(), told: string[] = [], { files } = await survey(archive, [f]);
+  const targets = new Map([["a", new ElsewhereTarget("a", "far")]]);
+  const agent = agentOf({ ...archive, targets, policy: { ...rig.policy, release: RELEASE_ALL } });
+  await releaseBatch(agent, files, ({ result }) => told.push(result));
+  await releasePass(agent);
+  assert.deepEqual([told, f.isOffline()], [["failed"], false]);
+  assert.doesNotMatch(rig.log.join("\n"), /cannot release/);
 });
 
 Deno.test("a pinned tree costs nothing while it rests, and a change in it little", async () => {
