@@ -82,9 +82,9 @@ export interface ArchiveEnv {
    */
   readonly inForce?: () => Configured;
   /**
-   * Returns the inode numbers of those paths of this host that lead into the volume, and throws
-   * if a path in the volume cannot be looked up. Only a volume that is mounted on this host has
-   * this function.
+   * Returns the inode numbers of those paths of this host that lead into the volume. Throws if a
+   * path below the mount point has never been looked up successfully. Only a volume that is mounted
+   * on this host has this function.
    */
   readonly inodesAmong?: (paths: readonly string[]) => Promise<ReadonlySet<number>>;
 }

@@ -64,12 +64,17 @@ export async function warnIfOffline(path: string, monitor: Monitor): Promise<voi
 }
 
 /**
- * Names the targets' files that are offline, since the failure of a target would not show that
- * cause. Looks only below the mount point, because other paths may hang.
+ * Warns of each offline file that the agent needs, since a target would only report a timeout.
+ * Skips the paths that lie or lead outside the volume, because those may hang.
  */
-export async function warnOfOfflineKeys({ mount, policy }: Config, monitor: Monitor) {
+export async function warnOfOfflineKeys(
+  { mount, policy }: Config,
+  device: number,
+  monitor: Monitor,
+) {
   for (const path of policy.agentFiles ?? []) {
-    if (!isWithin(path, mount) || !await isOffline(path)) continue;
+    const isInVolume = isWithin(path, mount) && (await placeOf(path))?.device === device;
+    if (!isInVolume || !await isOffline(path)) continue;
     monitor.log(
       `warning: ${path} is offline, and the agent needs it in order to stage. ` +
         "Stage it with a configuration that names a copy of it outside the volume",

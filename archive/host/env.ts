@@ -118,7 +118,7 @@ export async function openEnv(
   await using opening = new AsyncDisposableStack();
   const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
   const { device } = await volume.mount.stat(), haveAnswered = await requireOutside(config, device);
-  await warnOfOfflineKeys(config, monitor);
+  await warnOfOfflineKeys(config, device, monitor);
   const env = openTargets(config, monitor, signal, volume.fsid, opening.move());
   // Count the time that a path has already hung towards its target's timeout.
   if (!haveAnswered) env.probeTargets();

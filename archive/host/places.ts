@@ -21,7 +21,7 @@ export interface Place {
   readonly device: number;
   /** The inode number of the path, or null if the path does not exist or has a `failure`. */
   readonly ino: number | null;
-  /** The reason why it is unknown whether the path exists, or null if that is known. */
+  /** The error that prevented the lookup, or null if the path was found or certainly is absent. */
   readonly failure: string | null;
 }
 
