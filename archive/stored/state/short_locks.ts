@@ -4,9 +4,9 @@
  * note makes `status` warn, and makes the keeper lock all objects again (reclaim/locks.ts).
  *
  * Invariant: a writer sets the note after it has stored its objects, and the keeper clears the note
- * before it lists the target. So an object cannot slip between the listing and the note. A writer
- * that dies just after storing leaves no note, and neither does a target's label or the last base
- * of a drain.
+ * before it lists the target. So an object cannot slip between the listing and the note. No note
+ * is left for labels, for gap and void marks, for the restore points that a drain writes, or if the
+ * writer fails just after storing.
  */
 
 import type { Target } from "../../base/target.ts";
