@@ -236,28 +236,30 @@ export class TapeAdmin {
 
   /**
    * Writes a checkpoint if the records have changes that are not on tape, or if the last checkpoint
-   * was lost. Returns whether one was due.
+   * was lost. Returns whether one was due. Throws if a cartridge that a rebuild has not read may
+   * have a newer catalog, because the new checkpoint would supersede that catalog.
    */
   async save(): Promise<boolean> {
-    this.cartridgeSet.requireRecords();
-    const isDue = this.#isSaveDue();
-    if (isDue && !this.dryRun) await this.writer.alone(() => this.writer.save());
-    return isDue;
+    const records = this.cartridgeSet.requireRecords();
+    if (!this.#isSaveDue()) return false;
+    if (records.isCheckpointDoubted()) {
+      throw new TapeError(
+        `${
+          command("rebuild")
+        } has not read all cartridges yet, and one may have a newer catalog: ` +
+          "repeat it, or run `scoutfs archive run --once` if the volume is intact",
+      );
+    }
+    if (!this.dryRun) await this.writer.alone(() => this.writer.save());
+    return true;
   }
 
   /** Only warns if saving fails, since that failure may be the reason for exporting a cartridge. */
   async #saveOrWarn(where: string): Promise<void> {
-    const { records, env: { monitor } } = this.cartridgeSet;
-    const warn = (why: string) =>
-      monitor.log(`warning: the newest catalog is not ${where}: ${why}`);
-    // A new checkpoint would supersede a newer catalog on a cartridge that is still to be read.
-    if (records.get("doubtedCheckpoint") === (records.get("checkpoint") ?? 0)) {
-      if (this.#isSaveDue()) warn(`${command("rebuild")} has not read all cartridges yet`);
-      return;
-    }
     await this.save().catch((e: unknown) => {
       if (!(e instanceof TapeError)) throw e;
-      warn(e.message);
+      const { monitor } = this.cartridgeSet.env;
+      monitor.log(`warning: the newest catalog is not ${where}: ${e.message}`);
     });
   }
 

@@ -144,6 +144,8 @@ export function takeOver(records: TapeRecords, head: TapeFileHead): string[] {
   );
   records.run("DELETE FROM listed");
   records.run("DELETE FROM arriving WHERE serial <= ?", head.serial);
+  // A cartridge that is still to be read may have an even newer checkpoint.
+  if (records.isCheckpointDoubted()) records.set("doubtedCheckpoint", head.serial);
   records.set("checkpoint", head.serial);
   records.set("saved", { cartridge: null, upTo: isUnsaved ? lastStale : records.lastHeld() });
   for (const { barcode, state } of records.cartridges("value ->> 'isUnseen'")) {

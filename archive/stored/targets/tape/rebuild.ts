@@ -38,6 +38,7 @@ export class Rebuild {
     const { cartridgeSet } = this.tapes, { records } = cartridgeSet;
     this.tapes.requireNames(named);
     const isAnew = !records.exist() || records.get("isPartial") === true;
+    const wasDoubted = !isAnew && records.isCheckpointDoubted();
     let isOutdated = !isAnew && !this.tapes.dryRun && this.#begin();
     let readsAll = named.length === 0 || isAnew || isOutdated;
     if (readsAll && !this.tapes.dryRun) {
@@ -89,10 +90,11 @@ export class Rebuild {
       throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
     }
     records.storeNotes();
-    if (!isOutdated || !this.#hasFailed) records.set("unfinishedRebuild", null);
     this.#reportSkipped(read, { doubtsOpen: readsAll && !isAnew });
-    if (this.#hasFailed) records.set("doubtedCheckpoint", records.get("checkpoint") ?? 0);
-    else if (readsAll) records.set("doubtedCheckpoint", null);
+    if (!isOutdated || !this.#hasFailed) records.set("unfinishedRebuild", null);
+    // Reading only the named cartridges does not complete an earlier rebuild that left others out.
+    if (this.#hasFailed) records.doubtCheckpoint();
+    else if (readsAll || !wasDoubted) records.set("doubtedCheckpoint", null);
   }
 
   /**
@@ -102,6 +104,7 @@ export class Rebuild {
   #begin(): boolean {
     const { records } = this.tapes.cartridgeSet;
     const earlier = records.get("unfinishedRebuild"), serial = records.get("serial") ?? 0;
+    records.doubtCheckpoint();
     if (earlier?.isOutdated) return true;
     // The earlier rebuild may have been killed just after it recorded newer files.
     if (earlier !== null && serial > earlier.serial) {

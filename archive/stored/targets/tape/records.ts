@@ -125,8 +125,8 @@ interface TapeSetFacts extends TapeNotes {
    */
   unfinishedRebuild: { serial: number; isOutdated: boolean };
   /**
-   * The value of `checkpoint` when a rebuild last ended without having read all that it should. As
-   * long as the two are equal, an unread cartridge may have a newer checkpoint.
+   * Equals `checkpoint` while a cartridge that a rebuild has not read may have a newer checkpoint.
+   * A rebuild that succeeds removes it. Writing a checkpoint makes the two differ.
    */
   doubtedCheckpoint: number;
   /**
@@ -464,6 +464,15 @@ export class TapeRecords implements Disposable {
     const id = this.get("saved")?.cartridge ?? null;
     return id !== null &&
       this.cartridges("value ->> 'id' = ?", id).every(({ lostFrom }) => Number.isInteger(lostFrom));
+  }
+
+  /** Notes that a cartridge which is still to be read may have a newer checkpoint. */
+  doubtCheckpoint(): void {
+    this.set("doubtedCheckpoint", this.get("checkpoint") ?? 0);
+  }
+
+  isCheckpointDoubted(): boolean {
+    return this.get("doubtedCheckpoint") === (this.get("checkpoint") ?? 0);
   }
 
   /**

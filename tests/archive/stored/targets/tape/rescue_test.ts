@@ -9,6 +9,7 @@ import { readRange, sourceOf } from "../../../../../archive/base/target.ts";
 import { RECORD_BYTES } from "../../../../../archive/stored/targets/tape/layout.ts";
 import { systemHost } from "../../../../../archive/stored/targets/tape/host.ts";
 import { TapeRecords } from "../../../../../archive/stored/targets/tape/records.ts";
+import { salvage } from "../../../../../archive/stored/targets/tape/salvage.ts";
 import { testUnless, whyNoTmpfs } from "../../../../helpers/needs.ts";
 import { assertReads, keysOf, LARGE, SMALL } from "../suite.ts";
 import { Cartridge, READ_ERROR } from "./drive.ts";
@@ -19,6 +20,12 @@ const PACK = LARGE.subarray(0, 600_000);
 const KEYS = ["packs/a", "packs/b", "packs/c"];
 
 const rebuild = (site: TapeSite, ...named: string[]) => site.admin((admin) => admin.rebuild(named));
+
+async function killRebuild(site: TapeSite, atRead: number, ...named: string[]): Promise<void> {
+  site.before(/tape: read$/, () => site.killAll(), atRead);
+  await assert.rejects(rebuild(site, ...named), /killed/);
+  await site.endAll();
+}
 
 /** The first cartridge has its label and three packs, of four items each, and the records are lost. */
 async function lost(
@@ -75,17 +82,23 @@ for (const [what, work] of Object.entries(LATER_WORK)) {
   });
 }
 
-Deno.test("tape: old records are caught up from one named cartridge, and an absent one is reported", async () => {
-  await using site = await TapeSite.begin();
+/** Backs up the records while A01 is open, and then fills cartridges up to the one named `last`. */
+async function outgrowBackup(site: TapeSite) {
   site.file("old");
   await site.once();
   const putBack = backUp(site);
   site.files(24, 400_000);
   await site.copy();
-  const before = site.contents(), last = /(\w+) open/.exec(await site.states())![1];
+  const last = /(\w+) open/.exec(await site.states())![1];
+  assert.notEqual(last, "A01");
+  return { putBack, last, packs: await keysOf(site.target(), "packs/") };
+}
+
+Deno.test("tape: old records are caught up from one named cartridge, and an absent one is reported", async () => {
+  await using site = await TapeSite.begin();
+  const { putBack, last } = await outgrowBackup(site), before = site.contents();
   await site.loseAll();
   putBack();
-  assert.notEqual(last, "A01");
   assert.doesNotMatch(await rebuild(site, last), /failed/);
   assert.deepEqual(await site.restoreAll(), []);
   await site.stage();
@@ -104,48 +117,95 @@ Deno.test("tape: old records are caught up from one named cartridge, and an abse
 for (const at of [1, 2, 3, 4, 6, 9, 14, 20]) {
   Deno.test(`tape: a repeated rebuild of old records completes one that was killed at read ${at}`, async () => {
     await using site = await TapeSite.begin();
-    site.file("old");
-    await site.once();
-    const putBack = backUp(site);
-    site.files(24, 400_000);
-    await site.copy();
-    const packs = await keysOf(site.target(), "packs/");
-    const last = /(\w+) open/.exec(await site.states())![1];
+    const { putBack, last, packs } = await outgrowBackup(site);
     await site.loseAll();
     putBack();
-    site.before(/tape: read$/, () => site.killAll(), at);
-    await assert.rejects(rebuild(site, last), /killed/);
-    await site.endAll();
+    await killRebuild(site, at, last);
     assert.doesNotMatch(await rebuild(site, last), /failed/);
     assert.deepEqual(await keysOf(site.target(), "packs/"), packs);
   });
 }
 
-Deno.test("tape: an export does not supersede the catalog on a cartridge that a rebuild waits for", async () => {
-  await using site = await TapeSite.begin({ cartridges: 3 });
-  site.files(12, 400_000);
-  await site.once();
-  site.file("unsaved");
-  await site.copy();
-  assert.match(await site.states(), /^A01 full, A02 open/);
-  const putBack = backUp(site);
-  site.disk.rename(site.disk.at("unsaved"), site.disk.at("renamed"));
-  await site.once();
-  const before = site.contents();
-  // Export the empty cartridge first, so that only A02 has the newest catalog.
-  await site.admin((admin) => admin.export(["A03"]));
-  await site.admin((admin) => admin.export(["A02"]));
-  await site.admin((admin) => admin.import(["A03"]));
+Deno.test("tape: a rebuild of old records fails each time, until the absent cartridge is there", async () => {
+  await using site = await TapeSite.begin();
+  const { putBack, last, packs } = await outgrowBackup(site);
+  putBack();
+  await site.admin((admin) => admin.export(["A01"]));
   await site.loseAll();
   putBack();
-  assert.match(await rebuild(site), /failed: cartridge A02 is open/);
-  await site.admin((admin) => admin.export(["A01"]));
-  assert.match(site.log.join("\n"), /newest catalog is not .* has not read all cartridges yet/);
+  assert.match(await rebuild(site, last), /failed: cartridge A01 is open/);
+  assert.match(await rebuild(site, last), /failed: cartridge A01 is open/);
   await site.admin((admin) => admin.import([]));
-  assert.doesNotMatch(await rebuild(site), /failed/);
-  assert.deepEqual(await site.restoreAll(), []);
-  await site.stage();
-  assert.deepEqual(site.contents(), before);
+  assert.doesNotMatch(await rebuild(site, last), /failed/);
+  assert.deepEqual(await keysOf(site.target(), "packs/"), packs);
+});
+
+const INCOMPLETE_REBUILDS: Record<string, (site: TapeSite) => Promise<void>> = {
+  "missed it": async (site) => assert.match(await rebuild(site), /failed: cartridge A02 is open/),
+  "was killed": (site) => killRebuild(site, 1),
+};
+
+for (const [what, tryToRebuild] of Object.entries(INCOMPLETE_REBUILDS)) {
+  Deno.test(`tape: an absent cartridge's catalog is not superseded after a rebuild ${what}`, async () => {
+    await using site = await TapeSite.begin({ cartridges: 3 });
+    site.files(12, 400_000);
+    await site.once();
+    site.file("unsaved");
+    await site.copy();
+    assert.match(await site.states(), /^A01 full, A02 open/);
+    const putBack = backUp(site);
+    site.disk.rename(site.disk.at("unsaved"), site.disk.at("renamed"));
+    await site.once();
+    const before = site.contents();
+    // Export the empty cartridge first, so that only A02 has the newest catalog.
+    await site.admin((admin) => admin.export(["A03"]));
+    await site.admin((admin) => admin.export(["A02"]));
+    await site.admin((admin) => admin.import(["A03"]));
+    await site.loseAll();
+    putBack();
+    await tryToRebuild(site);
+    await site.admin((admin) => admin.export(["A01"]));
+    assert.match(site.log.join("\n"), /newest catalog is not .* has not read all cartridges yet/);
+    await assert.rejects(site.admin((admin) => admin.save()), /has not read all cartridges yet/);
+    await site.admin((admin) => admin.import([]));
+    assert.doesNotMatch(await rebuild(site), /failed/);
+    assert.deepEqual(await site.restoreAll(), []);
+    await site.stage();
+    assert.deepEqual(site.contents(), before);
+  });
+}
+
+Deno.test("tape: a rebuild holds up saving only until it succeeds, or the agent has saved", async () => {
+  await using site = await TapeSite.begin();
+  const copyAndSave = async (name: string) => {
+    site.file(name);
+    await site.copy();
+    await site.admin(async (admin) => assert.ok(await admin.save()));
+  };
+  await copyAndSave("first");
+  await rebuild(site, "A01");
+  await copyAndSave("after a named rebuild");
+  await site.endAll();
+  await killRebuild(site, 1);
+  assert.doesNotMatch(await rebuild(site, "A02"), /failed/);
+  await assert.rejects(copyAndSave("after a killed rebuild"), /has not read all cartridges yet/);
+  await site.once();
+  await copyAndSave("after the agent");
+});
+
+Deno.test("tape: a checkpoint from one cartridge leaves in doubt whether another has a newer one", async () => {
+  await using site = await TapeSite.begin();
+  const putBack = backUp(site);
+  site.file("new");
+  await site.once();
+  await site.endAll();
+  putBack();
+  const { cartridgeSet } = site.target(), records = cartridgeSet.requireRecords();
+  records.doubtCheckpoint();
+  // Read the cartridge without a rebuild, whose end would note the doubt again.
+  await salvage(cartridgeSet, "A01");
+  assert.ok(records.get("checkpoint")! > 0);
+  assert.ok(records.isCheckpointDoubted());
 });
 
 Deno.test("tape: the cartridges in the library know a full one that has just been exported", async () => {
