@@ -162,19 +162,21 @@ def agent():
     roots, away, counts = [os.open(m, os.O_RDONLY) for m in MOUNTS], {}, collections.Counter()
     inodes = [os.stat(f"{MOUNTS[0]}/{file}").st_ino for file in range(FILES)]
     places = [f"{mount}/.scoutfs/{by}" for mount in MOUNTS for by in ("ino", "agent")]
-    by_number = lambda ino: open(f"{random.choice(places)}/{ino}", "r+b", 0)
+    # If a close queues behind a write that waits for the released data, this thread never stages it.
+    release_places = [p for p in places if p.endswith("/agent") or "earlierClosesQueue" not in KERNEL_LIMITS]
+    by_number = lambda ino, among: open(f"{random.choice(among)}/{ino}", "r+b", 0)
     while stopping[0] < 2:
         for ino in {ino for root in roots for ino, _ in waiters(root)} & away.keys():
             copied, pieces = away.pop(ino)
             random.shuffle(pieces)
-            with by_number(ino) as f:
+            with by_number(ino, places) as f:
                 for at, data in pieces:
                     stage(f.fileno(), copied, at, data)
             record(inodes.index(ino), f"staged by {f.name}")
             counts["staged"] += 1
         ino = random.choice(inodes)
         if ino not in away and random.random() < 0.25:
-            with by_number(ino) as f:
+            with by_number(ino, release_places) as f:
                 record(inodes.index(ino), f"copying by {f.name}")
                 taken = take_offline(f.fileno())
             outcome = "released" if taken else "changed before their release"

@@ -11,6 +11,7 @@ const SCRIPT = Deno.readTextFileSync(new URL("waiting.py", import.meta.url));
 const CASES = [...SCRIPT.matchAll(/^def (\w+)\(\):/gm)].map((m) => m[1]);
 
 skipsPart("offlineMappings", "loads and stores of shared mappings wait for offline data");
+skipsPart("earlierClosesQueue", "the soak's agent releases through .scoutfs/ino too");
 skipsPart("tmpfile", "an agent moves blocks from a file that O_TMPFILE has made");
 
 /** In these cases a process closes a file, or exits, while another process's write waits for it. */

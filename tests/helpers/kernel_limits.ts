@@ -25,6 +25,7 @@ export const KERNEL_LIMITS = {
     page: KERNELS,
     words: "`sync` and `syncfs` do not write pending changes",
   },
+  earlierClosesQueue: { before: "6.16", page: KERNELS, words: "closing a descriptor of that file" },
   offlineMappings: { before: "6.6", page: KERNELS, words: "cannot be mapped with `MAP_SHARED`" },
   creationTime: { before: "6.6", page: KERNELS, words: "To see a file's creation time" },
   tmpfile: { before: "6.1", page: KERNELS, words: "`O_TMPFILE` fails" },
