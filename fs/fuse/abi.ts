@@ -21,6 +21,8 @@ export const SYNCFS_MINOR = 45;
 
 /** The protocol version of Linux 5.16, the first to support FOPEN_NOFLUSH. */
 export const NOFLUSH_MINOR = 35;
+/** The protocol version of Linux 6.12, the first that surely pins a read's buffer against a fork. */
+export const PINNING_MINOR = 41;
 /**
  * The protocol version of Linux 6.16, the first to send a FLUSH without taking the inode's lock.
  */

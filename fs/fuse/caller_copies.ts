@@ -76,10 +76,11 @@ export class CallerCopies implements CallerMemory {
   }
 
   write(pid: number, addr: bigint, buf: Uint8Array): void | Promise<void> {
-    if (buf.length > 0) return this.#write(this.#ioctls.get(pid)!, addr, buf);
+    if (buf.length > 0) return this.put(this.#ioctls.get(pid)!, addr, buf);
   }
 
-  async #write(req: FuseRequest, addr: bigint, buf: Uint8Array): Promise<void> {
+  /** Writes `buf` to the caller's memory, and reads it back only if pages were dropped meanwhile. */
+  async put(req: FuseRequest, addr: bigint, buf: Uint8Array): Promise<void> {
     const { drops } = this.context.cache, before = drops.count;
     await this.#transfer(req, { toCaller: true, pid: req.pid, addr, buf });
     if (!drops.noneSince(before)) await this.store(req, addr, buf);

@@ -14,12 +14,16 @@
  * Asking /proc costs many times as much as a READ. So the mount skips it while no file can be
  * mapped for writing. It also skips it for KNOWN_MS after finding that a thread reads into ordinary
  * memory, unless a page has been dropped since.
+ *
+ * On older kernels, a fork can take the pages of any buffer from a READ (forks.ts). The mount then
+ * stores the whole answer in the same way.
  */
 
 import type { AddressRange, CallerThreads, ReadCall } from "../io/caller_threads.ts";
 import { sleep } from "../io/env.ts";
 import * as abi from "./abi.ts";
 import type { CallerCopies } from "./caller_copies.ts";
+import { Forks } from "./forks.ts";
 import { keepData, type ServeContext } from "./handler.ts";
 import { mayBeAsynchronous } from "./init.ts";
 import type { FuseRequest } from "./request.ts";
@@ -58,16 +62,18 @@ export class MappedReads {
    */
   readonly #ordinary = new Map<number, { at: number; drops: number }>();
   /**
-   * For each thread, a promise that resolves when `#store` has finished with all its READs so far.
-   * The READs of one thread go through `#store` one at a time.
+   * For each thread, a promise that resolves when `#inTurn` has finished with all its READs so far.
    */
   readonly #turns = new Map<number, Promise<void>>();
+  readonly #forks: Forks;
 
   constructor(
     private readonly context: ServeContext,
     private readonly threads: CallerThreads,
     private readonly copies: CallerCopies,
-  ) {}
+  ) {
+    this.#forks = new Forks(context.kernel, threads);
+  }
 
   /** Wraps the handler of READ. */
   around(read: Handler): Handler {
@@ -79,8 +85,9 @@ export class MappedReads {
         return read(req);
       }
       const offset = req.position(8), flags = req.u32(32), answer = read(req);
-      if (!(answer instanceof Promise) && !this.#isAtRisk(req)) return answer;
-      return this.#protect(req, { offset, flags }, answer);
+      const mayNeedStore = answer instanceof Promise || this.#isAtRisk(req) ||
+        this.#isForked(req, flags);
+      return mayNeedStore ? this.#protect(req, { offset, flags }, answer) : answer;
     };
   }
 
@@ -92,25 +99,49 @@ export class MappedReads {
       clock.now() - known.at > KNOWN_MS;
   }
 
+  #isForked(req: FuseRequest, flags: number): boolean {
+    return req.parts.length > 0 && this.#forks.mayHaveHit(req, flags);
+  }
+
   async #protect(req: FuseRequest, asked: Asked, answer: Answer): Promise<number> {
-    const { pid } = req;
     if (!(answer instanceof Promise)) keepData(this.context, req);
     const length = await answer;
-    if (!this.#isAtRisk(req)) return length;
-    // Process a thread's READs one at a time. An asynchronous READ can be mistaken for a part of
-    // the read call that its thread is in now. That call's own READs queue here too, so the call
-    // cannot return while we write to its buffer.
-    const turn = Promise.resolve(this.#turns.get(pid)).then(() => this.#store(req, asked));
+    if (this.#isAtRisk(req)) await this.#inTurn(req.pid, () => this.#storeMapped(req, asked));
+    // Check for forks last, because one that comes between this check and the answer is missed.
+    if (this.#isForked(req, asked.flags)) {
+      await this.#inTurn(req.pid, () => this.#storeAll(req, asked));
+    }
+    return length;
+  }
+
+  /**
+   * Processes a thread's READs one at a time. An asynchronous READ can be mistaken for a part of the
+   * read call that its thread is in now. That call's own READs queue here too, so the call cannot
+   * return while we write to its buffer.
+   */
+  #inTurn(pid: number, store: () => Promise<void>): Promise<void> {
+    const turn = Promise.resolve(this.#turns.get(pid)).then(store);
     const ended = turn.catch(() => {}).then(() => {
       if (this.#turns.get(pid) === ended) this.#turns.delete(pid);
     });
     this.#turns.set(pid, ended);
-    await turn;
-    return length;
+    return turn;
+  }
+
+  /** Stores the whole answer, wherever the caller reads it to. */
+  async #storeAll(req: FuseRequest, asked: Asked): Promise<void> {
+    if (!this.#isForked(req, asked.flags)) return;
+    this.#forks.protecting(req.pid);
+    const call = await req.cancel.unless(this.#callOf(req, asked));
+    if (call?.ino !== req.ino) return;
+    const buffers = await this.#buffersOf(req, call);
+    for (const piece of piecesOf(req.parts.part(0), asked.offset - call.offset, buffers)) {
+      await this.copies.put(req, piece.address, piece.data);
+    }
   }
 
   /** Stores those parts of the answer that the caller reads into shared mappings of this mount. */
-  async #store(req: FuseRequest, asked: Asked): Promise<void> {
+  async #storeMapped(req: FuseRequest, asked: Asked): Promise<void> {
     if (!this.#isAtRisk(req)) return;
     const { pid, cancel } = req, { cache: { drops }, fs: { clock } } = this.context;
     const before = drops.count, mappings = await cancel.unless(this.threads.sharedMappingsOf(pid));

@@ -63,6 +63,8 @@ export interface CallerThreads {
   purposeOf(thread: number): Promise<Purpose>;
   /** Returns null if the thread is in no read call, and "unsettled" while the thread runs. */
   readCallOf(thread: number): Promise<ReadCall | "unsettled" | null>;
+  /** Returns the id of the process or thread that the host created last, or null if unknown. */
+  newestPid(): number | null;
   /** Lists where the thread's process has mapped files of the mount shared and writable. */
   sharedMappingsOf(thread: number): Promise<AddressRange[]>;
   /** Returns the NFS server to which the thread belongs, if any. */

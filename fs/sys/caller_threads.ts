@@ -2,7 +2,7 @@
  * Inspects the threads that send FUSE requests, through /proc. fs/fuse/ uses this to learn what a
  * request does not tell, such as the caller's pending signals and its system call.
  *
- * Apart from thread names and directory listings, /proc is read on another thread, to avoid a
+ * A thread's files in /proc, apart from its name and listings, are read on another thread, to avoid a
  * deadlock. Reading a process's status takes a reference to its memory. If the process exits
  * meanwhile, the reader drops the last reference and has to free that memory. The reader then waits
  * for the process's asynchronous I/O and dirty mappings, which only this mount can complete.
@@ -120,6 +120,10 @@ function namesIn(dir: string): string[] | null {
   }
 }
 
+/** /proc/loadavg stays open, because the mount may read it for every direct READ. */
+let loadAverageFd = -1;
+const loadAverage = new Uint8Array(128);
+
 export class ProcThreads implements CallerThreads {
   /** `device` is the mount's MAJOR:MINOR. */
   constructor(private readonly calls: BlockingCalls, private readonly device: string) {}
@@ -185,6 +189,15 @@ export class ProcThreads implements CallerThreads {
       : null;
     const offset = call.offset ?? Number(/^pos:\s*(\d+)/m.exec(info ?? "")?.[1]);
     return file === null || Number.isNaN(offset) ? null : { ...call, offset, ino: file.ino };
+  }
+
+  newestPid(): number | null {
+    if (loadAverageFd < 0) {
+      loadAverageFd = libc.open(cString("/proc/loadavg"), O_RDONLY | O_CLOEXEC, 0);
+    }
+    const length = libc.pread(loadAverageFd, loadAverage, loadAverage.length, 0n);
+    if (length <= 0) return null;
+    return Number(String.fromCharCode(...loadAverage.subarray(0, length)).split(" ")[4]) || null;
   }
 
   async sharedMappingsOf(thread: number): Promise<AddressRange[]> {

@@ -502,6 +502,33 @@ def the_hidden_tree_cannot_be_replaced():
     same(os.stat(f"{hidden}/ino/{f.ino}").st_ino, f.ino)
 
 
+def a_fork_takes_no_bytes_from_a_waiting_read():
+    """The buffers share their first and last pages with bytes that the program changes meanwhile."""
+    opens = {
+        "by name": lambda f: f.open(R),
+        "as an agent": lambda f: os.open(f"{HERE}/.scoutfs/agent/{f.ino}", R | os.O_DIRECT),
+    }
+    for name, open_file in opens.items():
+        f, memory = File(name, offline=False), mmap.mmap(-1, 1 << 16, mmap.MAP_PRIVATE)
+        release(os.open(f"{HERE}/.scoutfs/agent/{f.ino}", RW), version(f.open(R)), AT, AT)
+        fd, buffer = open_file(f), memoryview(memory)[100:9100]
+
+        def read_twice():
+            # The mount protects a thread's first read in any case.
+            os.preadv(fd, [buffer], 0)
+            os.preadv(fd, [buffer], AT)
+
+        reader = threading.Thread(target=read_twice)
+        reader.start()
+        until(f.awaited, f"{name} to be listed")
+        done(lambda: None)
+        memory[0] = memory[9100] = 1
+        with open(f"{HERE}/.scoutfs/agent/{f.ino}", "r+b") as agent:
+            stage(agent.fileno(), version(agent.fileno()), AT, DATA[AT : 2 * AT])
+        reader.join()
+        same(bytes(buffer), DATA[AT : AT + 9000])
+
+
 def bytes_beyond_2_to_the_53_are_an_error():
     fd, edge = os.open("huge", RW | os.O_CREAT), 1 << 53
     ioctl(fd, 0x4030E807, "6Q", 1, 1 << 60, 0, 0, 0, 0)  # SETATTR_MORE

@@ -34,6 +34,9 @@ export class Threads implements CallerThreads {
   readCallOf(): Promise<null> {
     return Promise.resolve(null);
   }
+  newestPid(): number {
+    return 1;
+  }
   sharedMappingsOf(): Promise<never[]> {
     return Promise.resolve([]);
   }

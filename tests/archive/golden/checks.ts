@@ -48,11 +48,15 @@ export async function assertContents(
   await site.withAgent(() =>
     Promise.all(trees.map(async ({ root, tree }) => {
       assert.deepEqual(await listTree(root, { skip: [".archive", "then", "old"] }), tree, root);
-      const report = Object.keys(tree).find((path) => path.endsWith("/report"))!;
-      const colour = ["--only-values", "-n", "user.colour", `${root}/${report}`];
-      assert.equal(await system("getfattr", ...colour), "blue");
     }))
   );
+  // Start no program during the reads: without /proc/PID/syscall, an old kernel's mount cannot
+  // protect a read from a fork (fs/fuse/forks.ts).
+  for (const { root, tree } of trees) {
+    const report = Object.keys(tree).find((path) => path.endsWith("/report"))!;
+    const colour = ["--only-values", "-n", "user.colour", `${root}/${report}`];
+    assert.equal(await system("getfattr", ...colour), "blue");
+  }
 }
 
 export async function assertVerifies(site: GoldenSite): Promise<void> {
