@@ -162,3 +162,9 @@ export const invalid = (): FsError => errnoError(EINVAL);
 export function errnoOf(e: unknown): number {
   return e instanceof FsError ? e.errno : EIO;
 }
+
+/** Returns a handler for `catch` that turns these errnos into null, and rethrows other errors. */
+export const nullFor = (...errnos: number[]) => (e: unknown): null => {
+  if (e instanceof FsError && errnos.includes(e.errno)) return null;
+  throw e;
+};

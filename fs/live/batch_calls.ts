@@ -36,11 +36,11 @@ import {
 import { Inode } from "../../format/items.ts";
 import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { MAP_BYTES } from "../../format/writer_maps.ts";
-import { FsError } from "../io/errors.ts";
+import { FsError, nullFor } from "../io/errors.ts";
 import { shortLived, shortLivedList } from "../io/short_lived.ts";
 import { addressOf } from "../sys/c_values.ts";
 import { SpareBuffers } from "./buffers.ts";
-import { type Descriptor, nullFor } from "./descriptor.ts";
+import { type Descriptor } from "./descriptor.ts";
 import { findOpenForWriting } from "./open_for_writing.ts";
 import type { InodeCalls } from "./single_calls.ts";
 import {

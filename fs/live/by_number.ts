@@ -18,8 +18,8 @@ import { EINVAL, ENOENT, ENOSYS, ENOTTY, EOPNOTSUPP, ESTALE } from "../../format
 import { IOC_STAT_MORE, IocStatMore } from "../../format/ioctl.ts";
 import { O_DIRECTORY, O_NOFOLLOW, O_PATH, S_IFDIR, S_IFMT, S_IFREG } from "../../format/linux.ts";
 import { printable } from "../../format/text.ts";
-import { errnoOf, FsError } from "../io/errors.ts";
-import { type Descriptor, nullFor } from "./descriptor.ts";
+import { errnoOf, FsError, nullFor } from "../io/errors.ts";
+import { type Descriptor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";
 import { referringEntries } from "./finding.ts";
 import type { Stat } from "./stat.ts";

@@ -7,7 +7,8 @@ import { ENOENT, ENOTDIR } from "../../format/errno.ts";
 import { O_NOATIME } from "../../format/linux.ts";
 import { O_RDONLY } from "../sys/c_values.ts";
 import type { InodeOpener } from "./by_number.ts";
-import { type Descriptor, nullFor } from "./descriptor.ts";
+import { nullFor } from "../io/errors.ts";
+import { type Descriptor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";
 
 const F_OFD_GETLK = 36, F_OFD_SETLK = 37;

@@ -23,7 +23,7 @@ import {
 import { IOCTL_XATTR_PREFIX } from "../../format/ioctl.ts";
 import { AT_FDCWD } from "../../format/linux.ts";
 import { bytesOfText, printable, textOfBytes } from "../../format/text.ts";
-import { FsError } from "../io/errors.ts";
+import { FsError, nullFor } from "../io/errors.ts";
 import { O_CLOEXEC, O_RDONLY } from "../sys/c_values.ts";
 import {
   type CallArgument,
@@ -51,12 +51,6 @@ export class IoctlError extends FsError {
     super(errno, `${what} failed${where}: ${errnoText(errno)}`);
   }
 }
-
-/** Returns a handler for `catch` that turns these errnos into null, and rethrows other errors. */
-export const nullFor = (...errnos: number[]) => (e: unknown): null => {
-  if (e instanceof FsError && errnos.includes(e.errno)) return null;
-  throw e;
-};
 
 export interface OpenOptions {
   /** The flags for open(2). Default: O_RDONLY. */

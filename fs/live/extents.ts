@@ -7,7 +7,8 @@ import { ENOTTY } from "../../format/errno.ts";
 import * as ioc from "../../format/ioctl.ts";
 import { FIEMAP_EXTENT_UNKNOWN, FIEMAP_EXTENT_UNWRITTEN } from "../../format/linux.ts";
 import { addressOf } from "../sys/c_values.ts";
-import { type Descriptor, nullFor } from "./descriptor.ts";
+import { nullFor } from "../io/errors.ts";
+import { type Descriptor } from "./descriptor.ts";
 
 const FS_IOC_FIEMAP = 0xc020660b;
 const EXTENTS = 1024;

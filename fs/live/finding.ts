@@ -9,7 +9,8 @@ import { WALK_COMMITTED_DATA_SEQ, WALK_COMMITTED_META_SEQ } from "../../format/i
 import * as ioc from "../../format/ioctl.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { addressOf } from "../sys/c_values.ts";
-import { type Descriptor, nullFor, type U64, U64_MAX } from "./descriptor.ts";
+import { nullFor } from "../io/errors.ts";
+import { type Descriptor, type U64, U64_MAX } from "./descriptor.ts";
 import type { Link, Position } from "./volume.ts";
 
 const BATCH = 1024;

@@ -15,9 +15,9 @@ import {
   WITH_DATA,
 } from "../../format/ioctl_batch.ts";
 import { byteLengthOf, printable } from "../../format/text.ts";
-import { errnoError, FsError } from "../io/errors.ts";
+import { errnoError, FsError, nullFor } from "../io/errors.ts";
 import { call, inBatches, isReadOnly, writer } from "./batch_calls.ts";
-import { type Descriptor, nullFor } from "./descriptor.ts";
+import { type Descriptor } from "./descriptor.ts";
 import type { DirectoryFields, Link, OwnFields, Volume, WholeInode } from "./volume.ts";
 
 export type MakingCalls = Pick<Volume, "lookupAll" | "make" | "finishDirectories">;

@@ -9,14 +9,8 @@ import * as ioc from "../../format/ioctl.ts";
 import { QuotaRuleVal } from "../../format/items.ts";
 import { addressOf, O_RDONLY } from "../sys/c_values.ts";
 import { InodeOpener } from "./by_number.ts";
-import {
-  Descriptor,
-  nullFor,
-  type OpenOptions,
-  openPath,
-  type U64,
-  U64_MAX,
-} from "./descriptor.ts";
+import { nullFor } from "../io/errors.ts";
+import { Descriptor, type OpenOptions, openPath, type U64, U64_MAX } from "./descriptor.ts";
 import type { LiveFile, VersionedRange } from "./file.ts";
 import * as find from "./finding.ts";
 import type { Position, WaitOp } from "./volume.ts";

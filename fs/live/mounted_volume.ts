@@ -17,11 +17,11 @@ import {
 import type { QuotaRuleVal } from "../../format/items.ts";
 import { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { printable } from "../../format/text.ts";
-import { errnoOf, FsError } from "../io/errors.ts";
+import { errnoOf, FsError, nullFor } from "../io/errors.ts";
 import { batchCalls } from "./batch_calls.ts";
 import { InodeOpener } from "./by_number.ts";
 import { isByteLocked, lockByte, lockByteAlone, locksHoldEverywhere } from "./byte_locks.ts";
-import { Descriptor, IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
+import { Descriptor, IoctlError, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
 import { walk, type WalkIndex } from "./finding.ts";
 import { listByNumber } from "./listing.ts";

@@ -16,9 +16,9 @@ import {
   S_IFMT,
 } from "../../format/linux.ts";
 import { printable, textOfBytes } from "../../format/text.ts";
-import { FsError } from "../io/errors.ts";
+import { FsError, nullFor } from "../io/errors.ts";
 import type { InodeOpener, Located } from "./by_number.ts";
-import { type Descriptor, nullFor } from "./descriptor.ts";
+import { type Descriptor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";
 import type { DirectoryEntry, Link, NewInode, ScratchFile } from "./volume.ts";
 

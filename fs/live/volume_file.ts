@@ -15,10 +15,10 @@ import {
   SEEK_DATA,
   SEEK_HOLE,
 } from "../../format/linux.ts";
-import { assert, FsError } from "../io/errors.ts";
+import { assert, FsError, nullFor } from "../io/errors.ts";
 import { O_EXCL } from "../sys/c_values.ts";
 import type { InodeOpener } from "./by_number.ts";
-import { type Descriptor, nullFor } from "./descriptor.ts";
+import { type Descriptor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";
 import type { Range, ScratchFile, VolumeFile } from "./volume.ts";
 import { SCRATCH_PREFIX } from "../../format/archive_names.ts";

@@ -5,7 +5,7 @@ import { maySearch, pathError, type Viewer } from "../../service/query/access.ts
 import { ACCESS_ACL } from "../../stored/catalog/record.ts";
 import { aclText } from "../../stored/tree/entry.ts";
 import { EACCES, EOPNOTSUPP } from "../../../format/errno.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import { openFile } from "../../../fs/live/file.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
 

@@ -9,8 +9,7 @@
  */
 
 import { ENOENT } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { rereadAfter } from "../../base/pauses.ts";
 import { InodeSet } from "../../stored/catalog/inode_set.ts";

@@ -5,8 +5,7 @@
  */
 
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";

@@ -21,8 +21,8 @@ import {
   SEEK_DATA,
   SEEK_HOLE,
 } from "../../../format/linux.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { Descriptor, nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
+import { Descriptor } from "../../../fs/live/descriptor.ts";
 import { LiveFile } from "../../../fs/live/file.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import type { Range } from "../../../fs/live/volume.ts";

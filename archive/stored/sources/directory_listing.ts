@@ -19,8 +19,8 @@ import {
   S_IFREG,
 } from "../../../format/linux.ts";
 import { textOfBytes } from "../../../format/text.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { Descriptor, nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
+import { Descriptor } from "../../../fs/live/descriptor.ts";
 import { LiveFile } from "../../../fs/live/file.ts";
 import { entriesOf } from "../../../fs/live/names.ts";
 import type { Stat } from "../../../fs/live/stat.ts";

@@ -7,7 +7,7 @@
  */
 
 import { EDQUOT, ENOSPC } from "../../../format/errno.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import type { Archive } from "./home.ts";
 import type { HomeValues } from "./home_values.ts";

@@ -11,8 +11,7 @@
 
 import { HOME_NAME } from "../../../format/archive_names.ts";
 import { ENOENT, ENOSPC } from "../../../format/errno.ts";
-import { errnoOf, FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { errnoOf, FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Volume } from "../../../fs/live/volume.ts";
 import { NotUnderstoodError } from "../../base/errors.ts";
 import { ANY_OBJECT, parseJson } from "../../base/json.ts";

@@ -10,8 +10,7 @@
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
 import { EAGAIN, ENOENT, ENOSPC } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, NewXattr } from "../../../fs/live/volume.ts";
 import type { Archive } from "./home.ts";
 import { changeAll, isUnlinked } from "./inodes.ts";

@@ -5,8 +5,7 @@
 
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeOne, describeOne, ensure } from "./inodes.ts";
 

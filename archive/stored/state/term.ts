@@ -11,7 +11,7 @@
 
 import { EEXIST, ENOENT } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import type { Link, Volume } from "../../../fs/live/volume.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "./home.ts";
 import { ensure } from "./inodes.ts";

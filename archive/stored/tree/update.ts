@@ -14,8 +14,7 @@
 
 import { EDQUOT, ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { bytesOfText } from "../../../format/text.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { MeasuredInode, Position } from "../../../fs/live/volume.ts";
 import { loadedAhead } from "../../base/ahead.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";

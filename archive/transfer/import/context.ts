@@ -6,8 +6,7 @@
 import { IMPORTED_VERSION } from "../../../format/archive_names.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
 import { EDQUOT, ENOSPC, ENOTDIR, EROFS, errnoText } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Link, WholeInode } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { rethrowIfFatal, SpoolError } from "../../base/errors.ts";

@@ -9,7 +9,7 @@
  */
 
 import { ENOTEMPTY } from "../../../format/errno.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
 import { join } from "../history/paths.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";

@@ -11,8 +11,7 @@
  */
 
 import { ENODATA } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { DamageError, rethrowIfFatal } from "../../base/errors.ts";
 import type { SourceAddress, SourceFile } from "../../base/import_source.ts";

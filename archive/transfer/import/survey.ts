@@ -22,8 +22,7 @@
 
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import { ENOENT } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo } from "../../../fs/live/volume.ts";
 import type { SourceListing } from "../../base/import_source.ts";
 import { escaped, type Tables, unescaped } from "../../base/tables.ts";

@@ -4,7 +4,7 @@
  */
 
 import { EEXIST, ENOENT } from "../../../format/errno.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import type { NewInode } from "../../../fs/live/volume.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
 import { ensure } from "../../stored/state/inodes.ts";

@@ -21,7 +21,7 @@ import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
 import type { Stamp } from "../../stored/state/stamp.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import { ENOSPC } from "../../../format/errno.ts";
 import { readPieceBack } from "../read/piece.ts";
 

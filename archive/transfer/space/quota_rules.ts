@@ -23,7 +23,7 @@ import {
 } from "../../../format/constants.ts";
 import { EEXIST, ENOENT } from "../../../format/errno.ts";
 import { QuotaRuleVal } from "../../../format/items.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import type { InodeChange } from "../../../fs/live/volume.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";

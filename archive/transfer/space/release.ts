@@ -17,8 +17,7 @@
 
 import { SM_SIZE } from "../../../format/constants.ts";
 import { EAGAIN, EBUSY, EEXIST, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { Range, Volume } from "../../../fs/live/volume.ts";
 import type { Agent } from "../../agent.ts";
 import { timeText } from "../../base/policy/times.ts";

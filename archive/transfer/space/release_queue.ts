@@ -10,7 +10,7 @@
 
 import { SM_SIZE } from "../../../format/constants.ts";
 import { ENOSPC } from "../../../format/errno.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Position } from "../../../fs/live/volume.ts";
 import { type Agent, renewedAgent } from "../../agent.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";

@@ -12,8 +12,7 @@
 
 import { SM_SIZE } from "../../../format/constants.ts";
 import { EDQUOT, EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../../format/errno.ts";
-import { errnoOf, FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { errnoOf, FsError, nullFor } from "../../../fs/io/errors.ts";
 import type {
   FileVersion,
   InodeInfo,

@@ -10,7 +10,7 @@
 
 import type { InodeInfo, Range, VolumeFile } from "../../../fs/live/volume.ts";
 import { ENOSPC } from "../../../format/errno.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { nullFor } from "../../../fs/io/errors.ts";
 import { endOf, lengthOf, within } from "../../stored/pack/sparse_map.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";

@@ -12,8 +12,7 @@
 
 import { SM_SIZE } from "../../../format/constants.ts";
 import { EAGAIN, EDQUOT, EIO, ENODATA, ENOENT, ENOSPC } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { isColdFailure, rethrowIfFatal, TargetError } from "../../base/errors.ts";

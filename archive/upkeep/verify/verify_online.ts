@@ -9,8 +9,7 @@
 import { HOME_NAME } from "../../../format/archive_names.ts";
 import { EIO, ENODATA, ENOENT, ESTALE } from "../../../format/errno.ts";
 import { S_IFREG } from "../../../format/linux.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
+import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Range, VolumeFile } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
