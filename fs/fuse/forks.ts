@@ -5,8 +5,8 @@
  * If another thread forks, and the program then writes anywhere in such a page, the program gets a
  * copy of that page. Our answer lands in the original, and the read succeeds with wrong bytes.
  *
- * The kernel does not report forks, so any new process or thread on the host counts as one. It
- * counts from the thread's previous READ on, because a READ may be queued long before we see it.
+ * The kernel does not report forks, so any new process or thread on the host counts as one. We look
+ * back as far as the thread's previous READ, because a READ may be queued long before we see it.
  */
 
 import { O_DIRECT } from "../../format/linux.ts";
@@ -34,7 +34,7 @@ export class Forks {
   ): boolean {
     if (this.kernel.minor >= PINNING_MINOR || pid === 0) return false;
     // open(2) forbids forking during O_DIRECT on any filesystem, and such reads may be asynchronous.
-    // Reads of aliases are protected anyway, because the archive's agent uses O_DIRECT on them.
+    // We still protect aliases, because the archive's agent uses O_DIRECT on them.
     if ((flags & O_DIRECT) !== 0 && node === ino) return false;
     const newest = this.threads.newestPid();
     return newest === null || newest !== this.#newestPids.get(pid);

@@ -19,8 +19,11 @@
  * stores the whole answer in the same way.
  */
 
+import { EFAULT, EPERM } from "../../format/errno.ts";
+import { O_DIRECT } from "../../format/linux.ts";
 import type { AddressRange, CallerThreads, ReadCall } from "../io/caller_threads.ts";
 import { sleep } from "../io/env.ts";
+import { nullFor } from "../io/errors.ts";
 import * as abi from "./abi.ts";
 import type { CallerCopies } from "./caller_copies.ts";
 import { Forks } from "./forks.ts";
@@ -86,7 +89,7 @@ export class MappedReads {
       }
       const offset = req.position(8), flags = req.u32(32), answer = read(req);
       const mayNeedStore = answer instanceof Promise || this.#isAtRisk(req) ||
-        this.#isForked(req, flags);
+        this.#isForked(req, flags) || this.#turns.has(req.pid);
       return mayNeedStore ? this.#protect(req, { offset, flags }, answer) : answer;
     };
   }
@@ -106,10 +109,13 @@ export class MappedReads {
   async #protect(req: FuseRequest, asked: Asked, answer: Answer): Promise<number> {
     if (!(answer instanceof Promise)) keepData(this.context, req);
     const length = await answer;
-    if (this.#isAtRisk(req)) await this.#inTurn(req.pid, () => this.#storeMapped(req, asked));
+    if (this.#isAtRisk(req) || this.#turns.has(req.pid)) {
+      await this.#inTurn(req.pid, () => this.#storeMapped(req, asked));
+    }
     // Check for forks last, because one that comes between this check and the answer is missed.
     if (this.#isForked(req, asked.flags)) {
-      await this.#inTurn(req.pid, () => this.#storeAll(req, asked));
+      // If the caller's memory is out of our reach, the read goes unprotected (docs/limits.md).
+      await this.#inTurn(req.pid, () => this.#storeAll(req, asked)).catch(nullFor(EPERM, EFAULT));
     }
     return length;
   }
@@ -133,7 +139,9 @@ export class MappedReads {
     if (!this.#isForked(req, asked.flags)) return;
     this.#forks.protecting(req.pid);
     const call = await req.cancel.unless(this.#callOf(req, asked));
-    if (call?.ino !== req.ino) return;
+    // An asynchronous READ has O_DIRECT. A call without it may be served from the page cache, and
+    // would then return while we write to its buffer.
+    if (call?.ino !== req.ino || ((call.flags ^ asked.flags) & O_DIRECT) !== 0) return;
     const buffers = await this.#buffersOf(req, call);
     for (const piece of piecesOf(req.parts.part(0), asked.offset - call.offset, buffers)) {
       await this.copies.put(req, piece.address, piece.data);

@@ -39,6 +39,8 @@ export interface AddressRange {
 /** A call of read(2), pread(2), readv(2) or a similar function that has not returned. */
 export interface ReadCall {
   readonly ino: number;
+  /** The open flags of the call's descriptor. */
+  readonly flags: number;
   readonly offset: number;
   /**
    * If true, `address` and `count` give an array of struct iovec. If false, they give the buffer.
@@ -61,7 +63,7 @@ export interface CallerThreads {
   activityOf(thread: number): Promise<Activity>;
   /** Finds out why the thread has sent its request, which must still be unanswered. */
   purposeOf(thread: number): Promise<Purpose>;
-  /** Returns null if the thread is in no read call, and "unsettled" while the thread runs. */
+  /** Returns null unless the thread reads a file of the mount, and "unsettled" while it runs. */
   readCallOf(thread: number): Promise<ReadCall | "unsettled" | null>;
   /** Returns the id of the process or thread that the host created last, or null if unknown. */
   newestPid(): number | null;

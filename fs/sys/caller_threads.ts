@@ -182,13 +182,13 @@ export class ProcThreads implements CallerThreads {
     const call = readArgumentsIn(line);
     if (call === null) return null;
     const file = await cachedStatus(this.calls, `/proc/${thread}/fd/${call.fd}`);
+    if (file?.device !== this.device) return null;
+    const info = await this.#read(`/proc/${thread}/fdinfo/${call.fd}`) ?? "";
+    const flags = parseInt(/^flags:\s*(\d+)/m.exec(info)?.[1] ?? "", 8);
     // A call without an offset reads at the descriptor's position. That position is still the start
     // of the read, because it moves only when the call returns.
-    const info = call.offset === null
-      ? await this.#read(`/proc/${thread}/fdinfo/${call.fd}`)
-      : null;
-    const offset = call.offset ?? Number(/^pos:\s*(\d+)/m.exec(info ?? "")?.[1]);
-    return file === null || Number.isNaN(offset) ? null : { ...call, offset, ino: file.ino };
+    const offset = call.offset ?? Number(/^pos:\s*(\d+)/m.exec(info)?.[1]);
+    return Number.isNaN(offset + flags) ? null : { ...call, offset, flags, ino: file.ino };
   }
 
   newestPid(): number | null {

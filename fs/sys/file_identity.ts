@@ -37,7 +37,10 @@ export async function fileIdentity(path: string): Promise<FileIdentity | null> {
   if (await statx(SYS_STATX, AT_FDCWD, name, AT_STATX_DONT_SYNC, STATX_INO, found) !== 0) {
     return null;
   }
-  const view = new DataView(found.buffer);
+  return identityIn(new DataView(found.buffer));
+}
+
+function identityIn(view: DataView): FileIdentity {
   return {
     device: `${view.getUint32(STATX.major, true)}:${view.getUint32(STATX.minor, true)}`,
     ino: Number(view.getBigUint64(STATX.ino, true)),
@@ -45,16 +48,15 @@ export async function fileIdentity(path: string): Promise<FileIdentity | null> {
 }
 
 /**
- * Returns the inode number and the size that the kernel has cached for `path`, or null if the call
+ * Returns the identity and the size that the kernel has cached for `path`, or null if the call
  * fails. Resolving the path may block indefinitely, so the call runs through `BlockingCalls`.
  */
 export async function cachedStatus(
   calls: BlockingCalls,
   path: string,
-): Promise<{ ino: number; size: number } | null> {
+): Promise<FileIdentity & { size: number } | null> {
   const found = new Uint8Array(STATX.bytes), view = new DataView(found.buffer);
   const args = [AT_FDCWD, cString(path), AT_STATX_DONT_SYNC, STATX_INO | STATX_SIZE, found];
   if (await calls.call(Number(SYS_STATX), args) !== 0) return null;
-  const field = (at: number) => Number(view.getBigUint64(at, true));
-  return { ino: field(STATX.ino), size: field(STATX.size) };
+  return { ...identityIn(view), size: Number(view.getBigUint64(STATX.size, true)) };
 }

@@ -23,7 +23,9 @@ export type ReadArguments = Pick<ReadCall, "isVector" | "address" | "count"> & {
 export function readArgumentsIn(line: string): ReadArguments | null {
   const [first, ...words] = line.trim().split(" "), nr = Number(first);
   if (words.length < 6 || ![READ, PREAD, READV, PREADV, PREADV2].includes(nr)) return null;
-  const [fd, address, count, offset] = words.map(BigInt);
+  const [fd, address, count, offset, , , stack] = words.map(BigInt);
+  // A worker of io_uring has no stack in the program, and shows the call of the thread that made it.
+  if (stack === 0n) return null;
   const hasOffset = nr !== READ && nr !== READV && BigInt.asIntN(64, offset) >= 0n;
   return {
     fd: Number(BigInt.asIntN(32, fd)),

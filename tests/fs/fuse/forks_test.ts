@@ -5,6 +5,7 @@ import { O_DIRECT } from "../../../format/linux.ts";
 import { Forks } from "../../../fs/fuse/forks.ts";
 import { offerOf } from "../../../fs/fuse/kernels.ts";
 import { ProcThreads } from "../../../fs/sys/caller_threads.ts";
+import { readArgumentsIn } from "../../../fs/sys/read_calls.ts";
 
 const READ = { pid: 7, node: 2, ino: 2 };
 
@@ -38,4 +39,10 @@ Deno.test("the host's newest pid changes with a fork", () => {
   new Deno.Command("true").outputSync();
   assert.ok(before! > 0 && threads.newestPid()! > 0);
   assert.notEqual(threads.newestPid(), before);
+});
+
+Deno.test("a worker of io_uring is in no read call, although it shows its creator's", () => {
+  const call = `${Deno.build.arch === "aarch64" ? 67 : 17} 0x3 0x7000 0x10 0x20 0x0 0x0`;
+  assert.equal(readArgumentsIn(`${call} 0x7ffc0000 0x7f000000`)?.address, 0x7000n);
+  assert.equal(readArgumentsIn(`${call} 0x0 0x0`), null);
 });
