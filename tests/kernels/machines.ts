@@ -6,6 +6,7 @@
  * a PC, and boots the very kernel that sites run.
  */
 
+import { root } from "../house/imports.ts";
 import type { PackageName } from "../setup.ts";
 import { type KernelVersion, pcKernel, userModeKernel } from "./debian.ts";
 
@@ -29,10 +30,14 @@ export interface Machine {
   command(kernel: string, results: string): string[];
 }
 
-/** The kernel keeps the guest's memory in a file in TMPDIR. Huge pages make its faults cheaper. */
-const WITH_MEMORY = `export TMPDIR=$PWD/memory; mkdir memory
+/**
+ * Starts User-Mode Linux with the library whose source is `$0`. The kernel keeps the guest's memory
+ * in a file in TMPDIR. Huge pages make its faults cheaper.
+ */
+const START = `gcc -O2 -shared -fPIC -Wl,-z,now -o xstate.so "$0" || exit
+  export TMPDIR=$PWD/memory; mkdir memory
   mount -t tmpfs -o size=100%,huge=always memory memory || mount -t tmpfs -o size=100% memory memory
-  "$@"; exit`;
+  LD_PRELOAD=$PWD/xstate.so "$@"; exit`;
 
 export const USER_MODE: Machine = {
   name: "user-mode",
@@ -41,7 +46,8 @@ export const USER_MODE: Machine = {
   prefaults: true,
   kernel: userModeKernel,
   command: (kernel) => [
-    ...["sh", "-c", WITH_MEMORY, "sh", `${kernel}/linux`, `mem=${MEMORY}`, "ubd0=disk", "quiet"],
+    ...["sh", "-c", START, `${root}tests/kernels/xstate.c`],
+    ...[`${kernel}/linux`, `mem=${MEMORY}`, "ubd0=disk", "quiet"],
     ...["root=/dev/ubda", `rootflags=${ROOT_FLAGS}`, "rw", "init=/guest/init.sh"],
     ...["con=null", "con0=null,fd:1", "uml_dir=."],
   ],
