@@ -243,6 +243,7 @@ class Soak {
 
   async #strike(blow: Blow, working: Promise<void>[]): Promise<void> {
     const keeper = this.#keeper, { host, term } = keeper;
+    const restart = blow === "process killed" ? await keeper.prepareStart() : () => keeper.start();
     if (blow === "node crashed") {
       Deno.writeTextFileSync(`${this.#dir}/dead.${(await host.control("rid")).trim()}`, "");
       this.#victim = host;
@@ -252,7 +253,7 @@ class Soak {
     else keeper.signal("SIGSTOP");
     await eventually("the next keeper", () => this.#keeper.term > term);
     if (blow === "node crashed") await this.#mount(host);
-    if (blow !== "process frozen") return keeper.start();
+    if (blow !== "process frozen") return await restart();
     await pause(3000);
     keeper.signal("SIGCONT");
     this.tally.freezes++;

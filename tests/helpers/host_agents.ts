@@ -28,11 +28,30 @@ export class HostAgent {
     return out;
   }
 
-  start(): void {
+  #spawn(first: string, stdio: Deno.CommandOptions): Deno.ChildProcess {
     const { program, env, dir } = this.host;
     const agent = [Deno.execPath(), "run", "-A", "--no-check", program, "archive", "run"];
-    const args = ["-c", `exec "$@" >>${dir}/agent.log 2>&1`, "sh", ...agent, "-c", this.#config];
-    this.#process = new Deno.Command("sh", { args, env, stdin: "null" }).spawn();
+    const script = `${first}exec "$@" </dev/null >>${dir}/agent.log 2>&1`;
+    const args = ["-c", script, "sh", ...agent, "-c", this.#config];
+    return new Deno.Command("sh", { args, env, ...stdio }).spawn();
+  }
+
+  start(): void {
+    this.#process = this.#spawn("", { stdin: "null" });
+  }
+
+  /**
+   * Starts a shell, and returns a function that turns it into the agent. Call this while an agent
+   * still runs, if the test has files of the mount open. A new process closes its copies of them,
+   * which before Linux 6.16 can block until a waiting write has got its data from the agent.
+   */
+  async prepareStart(): Promise<() => Promise<void>> {
+    const shell = this.#spawn("echo; read line; ", { stdin: "piped", stdout: "piped" });
+    for await (const _ready of shell.stdout) break;
+    return () => {
+      this.#process = shell;
+      return shell.stdin.close();
+    };
   }
 
   /** Throws if it has ended by itself. */
