@@ -35,7 +35,7 @@ adminTest(
   is $(scoutfs statfs -s total_data_blocks mnt) $((2 ** 31 / 4096))
   down; export TMPDIR=$PWD; cd '${root}'
   # The first two are the quick start and the tests.
-  ${script("README.md", 2).replace("npx --yes deno@2.9.10", Deno.execPath())}
+  ${script("README.md", 2).replace("npx --yes deno@2.9.11", Deno.execPath())}
   released
 `,
 );

@@ -28,11 +28,13 @@ const TOO_OPEN = 0o026;
 const MOST_FILE_BYTES = 1 << 20;
 
 export class AgeIdentity {
+  /** The secret key as a line of a key file. */
+  readonly text: string;
   readonly publicKey: string;
   readonly #secret: KeyObject;
 
-  /** `text` is the key's line in the key file, and `bytes` is the decoded key. */
-  constructor(readonly text: string, bytes: Uint8Array) {
+  constructor(bytes: Uint8Array) {
+    this.text = bech32.encodeFromBytes(SECRET_PREFIX, bytes).toUpperCase();
     const key = Buffer.concat([PKCS8, bytes]);
     this.#secret = createPrivateKey({ key, format: "der", type: "pkcs8" });
     const spki = createPublicKey(this.#secret).export({ format: "der", type: "spki" });
@@ -69,7 +71,7 @@ export async function readIdentities(target: string, path: string): Promise<AgeI
     if (line === "" || line.startsWith("#")) return [];
     const bytes = keyBytes(line, SECRET_PREFIX) ??
       fail(`line ${i + 1} is not a secret X25519 key of \`age-keygen\` (${SECRET_PREFIX}1…)`);
-    return [new AgeIdentity(line, bytes)];
+    return [new AgeIdentity(bytes)];
   });
   return identities.length > 0 ? identities : fail("it has no key");
 }

@@ -26,6 +26,7 @@ import {
 import { isPublicKey } from "../../../base/policy/age_keys.ts";
 import type { EncodingSettings } from "../../../base/policy/schema.ts";
 import { type AgeIdentity, readIdentities } from "./key_file.ts";
+import { x25519Stanza } from "./x25519_stanza.ts";
 
 const STANZA = "scoutfs/v1";
 const MAC_BYTES = 32;
@@ -91,14 +92,14 @@ export class Keyring {
     const { recipients } = this, [writer] = this.identities, encrypter = new Encrypter();
     const origin = { writer: writer.publicKey, size, compression: this.#compression, recipients };
     let fileKey!: Uint8Array;
-    for (const recipient of recipients) encrypter.addRecipient(recipient);
     encrypter.addRecipient({
       wrapFileKey(drawn) {
         fileKey = drawn;
         const macs = recipients.map((r) =>
           macOf(writer.sharedWith(r), r, { origin, key, fileKey })
         );
-        return [new Stanza(argumentsOf(origin), Buffer.concat(macs))];
+        const ours = new Stanza(argumentsOf(origin), Buffer.concat(macs));
+        return [...recipients.map((r) => x25519Stanza(r, fileKey)), ours];
       },
     });
     const header = (await encrypter.encrypt("")).subarray(0, -EMPTY_PAYLOAD_BYTES);

@@ -11,6 +11,7 @@ import { DamageError } from "../../../../../archive/base/errors.ts";
 import { chunksOf, sourceOf, type Target } from "../../../../../archive/base/target.ts";
 import { Payload, readAgeHead } from "../../../../../archive/stored/targets/encoding/age.ts";
 import { decodeBlocks } from "../../../../../archive/stored/targets/encoding/codec.ts";
+import { x25519Stanza } from "../../../../../archive/stored/targets/encoding/x25519_stanza.ts";
 import { Site } from "../../../model/site.ts";
 import { assertReads, keysOf } from "../suite.ts";
 import {
@@ -55,6 +56,18 @@ Deno.test("age and zstd read ours, with any recipient's key", async () => {
         `${command} ${size}`,
       );
     }
+  }
+});
+
+Deno.test("a header with the most recipients has a new share for each, and all can read", async () => {
+  const others = Array.from({ length: 20 }, () => newKey()), bytes = randomBytes(9);
+  const settings = { encrypt: KEY.file, recipients: others.map((key) => key.publicKey) };
+  const { site, raw } = await stored(settings, bytes);
+  const shares = Buffer.from(raw).toString("latin1").match(/^-> X25519 .*/gm);
+  assert.equal(new Set(shares).size, 21);
+  for (const { file } of [KEY, ...others]) {
+    assert.deepEqual(Buffer.from(sh(`age -d -i ${file}`, raw)), bytes);
+    await assertReads(targetOf(site, { encrypt: file, writers: [KEY.publicKey] }), PACK, bytes);
   }
 });
 
@@ -244,10 +257,8 @@ Deno.test("knowing the public key and a genuine header is not enough to make an 
     { site, objects, raw } = await stored(settings, randomBytes(9));
   const [, args, body] = /-> (scoutfs\/v1 .*)\n(.*)\n/.exec(Buffer.from(raw).toString("latin1"))!;
   const encrypter = new Encrypter();
-  encrypter.addRecipient(KEY.publicKey);
-  encrypter.addRecipient({
-    wrapFileKey: () => [new Stanza(args.split(" "), Buffer.from(body, "base64"))],
-  });
+  const genuine = new Stanza(args.split(" "), Buffer.from(body, "base64"));
+  encrypter.addRecipient({ wrapFileKey: (key) => [x25519Stanza(KEY.publicKey, key), genuine] });
   objects.set(PACK, await encrypter.encrypt("forgeries"));
   assert.equal(`${sh(`age -d -i ${KEY.file}`, objects.get(PACK))}`, "forgeries");
   await assert.rejects(readAll(targetOf(site, settings), PACK), /header was changed/);

@@ -25,10 +25,10 @@ const stored: { key: string; safe: string; writer: string; samples: Sample[] } =
 
 for (const { isEncrypted, isCompressed, objects, texts, large } of stored.samples) {
   const keys = isEncrypted
-    ? [{ encrypt: keyFile(stored.key) }, {
-      encrypt: keyFile(stored.safe),
-      writers: [stored.writer],
-    }]
+    ? [
+      { encrypt: keyFile(stored.key) },
+      { encrypt: keyFile(stored.safe), writers: [stored.writer] },
+    ]
     : [{}];
   Deno.test(`a stored archive, encrypted: ${isEncrypted}, compressed: ${isCompressed}`, async () => {
     for (const key of keys) {
