@@ -349,7 +349,8 @@ export class NetLock extends View {
 checkSize(NetLock.SIZE, 32 + 8 + 1 + 1 + 6, "NetLock");
 
 /**
- * Fixed part of the response of LOCK_RECOVER; `nr` net_lock follow (cluster §19.8), 8 bytes.
+ * Header of the response of LOCK_RECOVER (cluster §19.8), 8 bytes.
+ * The header is followed by `nr` `NetLock` structures.
  *
  *      0 le16             nr
  *      2 u8[6]            pad

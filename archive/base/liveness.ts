@@ -112,7 +112,10 @@ export class Liveness implements Disposable {
     this.#silenceMs = Math.min(options.deadlineMs ?? Infinity, options.silenceMs ?? SILENCE_MS);
   }
 
-  /** A call is slow after one tick. A probe has the rest of `#silenceMs`. */
+  /**
+   * The interval at which a waiting call is checked. A call that lasts this long counts as slow. A
+   * probe times out after `#silenceMs` minus this interval.
+   */
   get #tickMs(): number {
     return this.#silenceMs / 4;
   }

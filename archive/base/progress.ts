@@ -17,9 +17,9 @@ export interface CopiedFile {
 }
 
 /**
- * While programs wait for space, work on a file counts as a step toward room only until the file has
- * been read so many times over. A copy, repair or check that is given up again and again would
- * otherwise keep them waiting for ever.
+ * While programs wait for space, work on a file stops counting as progress once the agent has read
+ * the file more than this many times. Otherwise a copy, repair or check that keeps starting over
+ * would keep the programs waiting for ever.
  */
 const MOST_READINGS = 3;
 /** The most files whose readings are remembered. */

@@ -65,8 +65,9 @@ export class SpaceClaims {
    */
   refusal = { most: Infinity, mostHeld: Infinity, from: 0, until: 0 };
   /**
-   * The last count of the supply, which may still be running. Between the times `from` and `until`,
-   * it also serves other files that need no more than `bytes`. It yields null if it fails.
+   * The last count of the space that releasing can free (`transfer/space/outlook.ts`). The count
+   * may still be running. Between the times `from` and `until`, it is reused for any file that
+   * needs at most `bytes`. `supply` resolves to null if the count fails.
    */
   lastCount: { supply: Promise<Supply | null>; bytes: number; from: number; until: number } | null =
     null;

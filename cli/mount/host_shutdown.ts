@@ -1,8 +1,8 @@
 /**
  * Prepares a mount for a pause, which a departing leader requests with PAUSE (net/departure.ts).
- * Before any pause, the kernel is asked to write back the changes that programs have made to mapped
- * files. A host that is shutting down first delays the pause, because its services may still have
- * to write.
+ * If this host is shutting down, the mount waits `PUT_OFF_MS`, because the host's services may
+ * still have to write. In every case, the mount then asks the kernel to write back the changes that
+ * programs have made to mapped files.
  */
 
 import { type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";

@@ -179,9 +179,9 @@ export class RunningMount {
       // If writes are still in flight, keep the records, as after kill -9. Only the end of the
       // process then proves that the mount has stopped.
       if (isQuiet) this.#publication.close();
-      // A mount that damage has ended is not started again, so it must vouch for its own end.
-      // Otherwise the next leader would fence this host with a restart and then meet the same
-      // damage, and the hosts would restart each other for ever.
+      // A mount that stopped because of damage is not started again, so it records on the metadata
+      // device that it has ended. Otherwise the next leader would fence this host by rebooting it,
+      // then meet the same damage, and the hosts would reboot each other for ever.
       if (isQuiet && this.#failed && this.#isDamaged) {
         await vouchFor(this.#guarded, [this.#rid], this.#log);
       }

@@ -1,7 +1,7 @@
 /**
- * Decides which answers to direct reads and writes another thread has to send. The kernel completes
- * asynchronous I/O inside the write(2) that carries our answer, and may then wait for the mount
- * itself:
+ * Decides whether the answer to a direct READ or WRITE must be sent by another thread. The kernel
+ * completes asynchronous I/O inside the write(2) that carries our answer, and may then wait for the
+ * mount itself:
  *
  * - It locks each page of a read's buffer in order to mark the page dirty. If the buffer is a
  *   mapping of one of our files, whoever holds that lock may be waiting for a write-out.

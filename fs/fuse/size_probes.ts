@@ -1,15 +1,15 @@
 /**
  * Tells the kernel that a file has become shorter, for kernel_sizes.ts. No notification can lower
- * the kernel's size of a file, but the attributes in a reply can. So another thread of ours calls
- * statx(2) on a name in `.scoutfs/size` that leads to the file, and thereby also reads the size
- * that the kernel has then.
+ * the kernel's size of a file, but the attributes in a reply can. So a helper thread calls statx(2)
+ * on a temporary name for the file in `.scoutfs/size`. Our reply to the resulting LOOKUP carries
+ * the true size, and statx returns the size that the kernel has after that reply.
  *
- * A lookup does not help while programs append to the file without a pause, because after each
- * append the kernel computes its size from the old size at which that append began. The thread then
- * calls utimensat(2) on such a name, which the kernel runs between two appends. We change nothing
- * for that call, and answer with the true size.
+ * That LOOKUP does not help while programs append to the file without a pause, because after each
+ * append the kernel computes its size from the old size at which that append began. In that case
+ * the thread first calls utimensat(2) on another temporary name. The kernel runs that call between
+ * two appends. We change nothing for that call, and answer with the true size.
  *
- * Invariant: a name is random and leads to its file once, so it gives nobody else access.
+ * Invariant: each name is random and works for only one LOOKUP, so it gives nobody else access.
  */
 
 import { ENOENT } from "../../format/errno.ts";

@@ -49,7 +49,10 @@ export class WaitingCallers {
 
   constructor(private readonly parts: WaitingCallersParts) {}
 
-  /** Watches the caller of a parked request that waits for offline data or was interrupted. */
+  /**
+   * Watches the caller of a parked request that waits for offline data or for space, or that was
+   * interrupted.
+   */
   watch({ pid: thread, unique }: FuseRequest, interrupted: boolean): void {
     const { clock, threads } = this.parts;
     const lookSoon = () => clock.setTimer(FIRST_LOOK_MS, () => void this.#look(thread));

@@ -139,7 +139,10 @@ export class ListAllocator implements MetaAllocator {
     }
   }
 
-  /** Reads and dirties the list blocks now, so that later allocations and frees read nothing. */
+  /**
+   * Reads the first block of each list now, so that later allocations and frees read nothing. Also
+   * dirties the avail list's block and, unless the allocator is circular, the freed list's block.
+   */
   prepare(): void {
     if (this.#availBlock === null) this.#begin();
   }

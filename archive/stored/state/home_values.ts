@@ -84,8 +84,8 @@ export interface HomeValues {
   /** Notes that all changes up to the data_seq `seq` had been written by the time `at`. */
   "copy.mark": Moment;
   /**
-   * How far the changed files have been checked, to note since when they have needed a copy
-   * (copy/ages.ts).
+   * The time and committed data_seq of the last finished check for changed files. That check
+   * records since when each file has been waiting for a copy (copy/ages.ts).
    */
   "copy.look": Moment;
   "copy.over_quota": boolean;

@@ -312,7 +312,10 @@ export class DirectoryTarget implements RemovableTarget {
     };
   }
 
-  /** All new files share one scope, so that a target that takes no writes costs one timeout. */
+  /**
+   * The path under which `Liveness` tracks the calls on all new files. Once one of these calls is
+   * overdue, the others fail at once, so a target whose writes hang causes only one timeout.
+   */
   get #incomingScope(): string {
     return inside(`${this.root}/${INCOMING}`);
   }

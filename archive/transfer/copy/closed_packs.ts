@@ -207,8 +207,8 @@ export class ClosedPacks implements AsyncDisposable {
       if (e instanceof FsError && e.errno === EDQUOT) {
         await this.blocked.noteOverQuota();
       }
-      // Block the targets, since the pack's files stay unstamped however the caller handles the
-      // error.
+      // Block the targets here, because the caller may handle the error and go on. The pack's files
+      // have no stamps, and blocking keeps the copy cursor from moving past them (`stampedUpTo`).
       if (e instanceof FsError) this.blocked.blockIfNone(key, [e]);
       // Throw `Blocked`, so that the error is not blamed on whichever file is being added now.
       throw e instanceof FsError && !(e instanceof SpoolError) ? this.blocked.get(key) : e;

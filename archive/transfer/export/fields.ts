@@ -1,9 +1,9 @@
 /**
  * Gives an exported inode its owner, attributes, mode and times.
  *
- * Invariant: a field that cannot be set never widens access. If the owner cannot be set, the file
- * gets no set-id bits. If the group or the ACL cannot be set, the mode is reduced, so that nobody
- * gets more access than the original allowed.
+ * Invariant: a field that cannot be set never widens access. If the owner cannot be set, only a
+ * directory keeps its set-id bits. If the group or the ACL cannot be set, the mode is reduced, so
+ * that nobody gets more access than the original allowed.
  */
 
 import { EACCES, EDQUOT, EIO, EPERM, EROFS } from "../../../format/errno.ts";

@@ -1,8 +1,9 @@
 /**
- * Finds the prospect of a file that cannot be staged for lack of space. room.ts calls `outlookFor`
- * for each refusal. Before a program gets ENOSPC for it, stage/room_wait.ts calls `recountFor`.
+ * Finds out whether space can still be freed for a file that cannot be staged (prospect.ts).
+ * room.ts calls `outlookFor` when a file does not fit. stage/room_wait.ts calls `recountFor` before
+ * a waiting program gets ENOSPC.
  *
- * Invariant: `outlookFor` can miss files, but `recountFor` reports no prospect only after every
+ * Invariant: `outlookFor` can miss files. `recountFor` returns the prospect `none` only after every
  * node has committed, and after it has also counted the files that no queue lists.
  */
 

@@ -5,14 +5,14 @@
  * commit.
  *
  * Invariants:
- * - A file is released only after a check with the evidence `data`, and only in the version that
- *   was checked.
+ * - A file is released only after the most thorough check (the `Evidence` level `data` in
+ *   obstacle.ts), and only in the version that was checked.
  * - An unforced release spares a file that was opened for writing after its check. The volume
  *   checks this as it releases. The exception is `releaseAround`, which can release parts of a
  *   partly offline file for the file's own reader.
- * - An unforced release spares a file that has gained a hold since it was described. The volume
- *   checks this too, since a stage request may find the file online and finish before the release
- *   happens.
+ * - An unforced release spares a file on which a stage request has put a hold since the inode was
+ *   read. The volume checks this too, because the request may find the file online and finish
+ *   before the release happens.
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";

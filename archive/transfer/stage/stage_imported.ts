@@ -21,9 +21,9 @@ import { checkListed, chunked, Origins, readListed } from "../read/origins.ts";
 import { rotated } from "../read/tape_order.ts";
 
 /**
- * Moves an imported file to the head of `TO_COPY`, so that it is copied first. Call it before making
- * room to stage any file. It does nothing unless the file still has its origin, and waits in its
- * import's queue or for a retry.
+ * Moves an imported file to the head of `TO_COPY`, so that it is copied first. Call this for every
+ * file before making room to stage it. A file is moved only if it still has its origin, and is
+ * queued in `IMPORTED` or `TO_COPY`.
  */
 export async function copyFirst({ volume }: Archive, info: InodeInfo): Promise<void> {
   const first = TO_COPY.entry(0);

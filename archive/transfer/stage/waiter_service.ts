@@ -445,8 +445,9 @@ export class WaiterService {
 }
 
 /**
- * Whether a part of the file can be verified without fetching the rest. False for an imported file
- * with a listed checksum, because that checksum covers the whole file.
+ * Whether a part of the file may be staged without fetching the rest. True for a file with a stamp,
+ * and for an imported file with no listed checksum, which is staged unverified. False for an
+ * imported file with a listed checksum, because that checksum covers the whole file.
  */
 function canBeCheckedInParts(info: InodeInfo): boolean {
   const origin = originOf(info);
