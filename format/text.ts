@@ -78,9 +78,11 @@ const NAMED: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t"
 
 /** `text` on one line and harmless to a terminal: control characters become `\n`, `\x1b`. */
 export const printable = (text: string): string =>
-  // deno-lint-ignore no-control-regex
-  text.replace(/[\x00-\x1f\x7f-\x9f]/g, (c) =>
-    NAMED[c] ?? `\\x${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
+  text.replace(
+    // deno-lint-ignore no-control-regex
+    /[\x00-\x1f\x7f-\x9f]/g,
+    (c) => NAMED[c] ?? `\\x${c.charCodeAt(0).toString(16).padStart(2, "0")}`,
+  );
 
 /**
  * Returns the JSON properties for a text that a user chose. If the text is not valid UTF-8, `key`

@@ -40,8 +40,11 @@ function targetText({ directory, s3 }: InitOptions, configPath: string): string 
   return `s3 = ${JSON.stringify(s3)}, credentials = ${quoted(`${dirname(configPath)}/s3.key`)}`;
 }
 
-const configText = (mount: string, target: string, spool: string): string =>
-  `# The archive of one ScoutFS volume: see scoutfs-archive.toml(5).
+const configText = (
+  mount: string,
+  target: string,
+  spool: string,
+): string => `# The archive of one ScoutFS volume: see scoutfs-archive.toml(5).
 # Keep a copy elsewhere: this file and one target restore a lost volume.
 mount = ${quoted(mount)}
 

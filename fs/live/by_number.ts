@@ -50,8 +50,8 @@ export class InodeOpener {
     const { ino, device } = await root.stat();
     const isRoot = ino === ROOT_INO &&
       await root.ioctl(IOC_STAT_MORE, [IocStatMore.alloc().bytes]).catch(
-          nullFor(ENOTTY, EINVAL, ENOSYS, EOPNOTSUPP),
-        ) !== null;
+        nullFor(ENOTTY, EINVAL, ENOSYS, EOPNOTSUPP),
+      ) !== null;
     if (!isRoot) {
       throw new FsError(EINVAL, `'${printable(root.path)}' is not the root of a ScoutFS mount`);
     }

@@ -220,11 +220,11 @@ function inodeText(item: PrintItem): string {
     u64(i, 160)
   } nlink ${i.nlink}
       uid ${i.uid} gid ${i.gid} mode 0${i.mode.toString(8)} rdev 0x${i.rdev.toString(16)} flags 0x${
-    i.flags.toString(16)
-  }
+        i.flags.toString(16)
+      }
       next_readdir_pos ${u64(i, 48)} meta_seq ${u64(i, 8)} data_seq ${u64(i, 16)} data_version ${
-    u64(i, 24)
-  }
+        u64(i, 24)
+      }
       atime ${timeText(i.atime)} ctime ${timeText(i.ctime)}
       mtime ${timeText(i.mtime)}
 `;

@@ -227,11 +227,11 @@ Deno.test("an error that nobody catches is printed, also while threads hash", as
   for (const failure of ['throw new Error("stray")', 'Promise.reject(new Error("stray"))']) {
     const script = `
       import { inThreads } from "${
-      import.meta.resolve("../../archive/stored/targets/hashing/hashers.ts")
-    }";
+        import.meta.resolve("../../archive/stored/targets/hashing/hashers.ts")
+      }";
       import { exitOnUncaughtErrors } from "${
-      import.meta.resolve("../../cli/archive/uncaught.ts")
-    }";
+        import.meta.resolve("../../cli/archive/uncaught.ts")
+      }";
       exitOnUncaughtErrors();
       await Array.from({ length: 16 }, () => inThreads.sha256Of(new Uint8Array(8 << 20)))[0];
       setTimeout(() => { ${failure} });`;

@@ -248,10 +248,14 @@ Deno.test("bloom block of disk-format §12.3", () => {
   assert.ok(bloom.testKey(a) && bloom.testKey(b));
   assert.equal(bloom.totalSet, 6);
   for (
-    const [off, byte] of [[51369, 2], [45292, 1], [22675, 8], [3883, 0x20], [31528, 1], [
-      53537,
-      0x10,
-    ]] as const
+    const [off, byte] of [
+      [51369, 2],
+      [45292, 1],
+      [22675, 8],
+      [3883, 0x20],
+      [31528, 1],
+      [53537, 0x10],
+    ] as const
   ) assert.equal(block[off], byte);
   assert.equal(sealed(block), 0xd0b6b6cf);
 });

@@ -59,7 +59,7 @@ const anyKey = fc.tuple(u8, u64, u8, u64, u64, u8).map((f) => Key.of(...f));
 /** The key as the 216-bit number that disk-format §7.3 describes. */
 const asNumber = (k: Key) =>
   ((((BigInt(k.zone) << 64n | k.firstBig) << 8n | BigInt(k.type)) << 64n | k.secondBig) << 64n |
-      k.thirdBig) << 8n | BigInt(k.fourth);
+    k.thirdBig) << 8n | BigInt(k.fourth);
 const WRAP = 1n << 216n;
 const FIRST = Key.of(0, 0n, 0, 0n, 0n, 0), LAST = Key.of(255, MAX, 255, MAX, MAX, 255);
 

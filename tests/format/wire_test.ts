@@ -97,12 +97,12 @@ Deno.test("quorum block of slot 1 (cluster §30.3)", () => {
   block.hdr.blkno = quorumBlkno(1);
   block.writeNr = 4;
   for (
-    const [i, term, sec, nsec] of [[0, 4, 1000, 5], [1, 5, 1001, 6], [2, 5, 1001, 7], [
-      3,
-      5,
-      1002,
-      8,
-    ]] as const
+    const [i, term, sec, nsec] of [
+      [0, 4, 1000, 5],
+      [1, 5, 1001, 6],
+      [2, 5, 1001, 7],
+      [3, 5, 1002, 8],
+    ] as const
   ) {
     const event = block.events(i);
     event.writeNr = i + 1;

@@ -72,11 +72,10 @@ export class FaultyS3 implements AsyncDisposable {
 
   #serve(call: Call): Response {
     const { op, key, query, headers, body } = call;
-    const sums = [["x-amz-content-sha256", "sha256", "hex"], [
-      "content-md5",
-      "md5",
-      "base64",
-    ]] as const;
+    const sums = [
+      ["x-amz-content-sha256", "sha256", "hex"],
+      ["content-md5", "md5", "base64"],
+    ] as const;
     for (const [name, kind, form] of sums) {
       if (name in headers && headers[name] !== createHash(kind).update(body).digest(form)) {
         return refusal(400, "BadDigest");

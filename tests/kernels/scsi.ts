@@ -17,8 +17,9 @@ const PATHS = [2, 2, 1];
 const IDLE_KEY = "00000000005c51fe";
 
 /** Makes /dev/meta and /dev/data, and lists all their paths in /tmp/paths. */
-const nameDisks = (paths: number) =>
-  `until [ $(ls -d /sys/block/sd* | wc -l) = ${2 * paths} ]; do sleep 1; done
+const nameDisks = (
+  paths: number,
+) => `until [ $(ls -d /sys/block/sd* | wc -l) = ${2 * paths} ]; do sleep 1; done
   for disk in 0.meta 1.data; do
     lun=\${disk%.*} name=\${disk#*.}
     set -- $(ls -d /sys/bus/scsi/devices/0:0:*:$lun/block/* | sed 's|.*/|/dev/|')

@@ -84,8 +84,8 @@ export class GuestSystem {
     const from = Deno.makeTempDirSync({ dir: this.dir });
     sh(`cd ${from}
       missing=$(apt-get -s --no-install-recommends install ${
-      packages.join(" ")
-    } | awk '/^Inst/ { print $2 }')
+        packages.join(" ")
+      } | awk '/^Inst/ { print $2 }')
       [ -z "$missing" ] || { apt-get -qq download $missing >&2; for deb in *.deb; do dpkg -x $deb .; done; }
       export LD_LIBRARY_PATH=$(echo ${from}{,/usr}/lib/{x86_64-linux-gnu{,/ganesha},ganesha} | tr ' ' :)
       for path in ${paths.join(" ")}; do

@@ -69,18 +69,21 @@ mountTest("what ioctls change is seen at once where it was cached", {}, async (v
   const r = await run("python3", ["-c", PROGRAM], { cwd: v.mnt });
   clearTimeout(deadline);
   const zeros = "b'\\x00\\x00\\x00\\x00'";
-  assert.deepEqual([r.err, r.out.trimEnd().split("\n")], ["", [
-    `moved ${zeros} ${zeros} ${zeros} 0`,
-    "target 8192 b'new!' b'new!'",
-    "release 116",
-    "kept b'new!' b'new!' b'new!' 8",
-    "released 8 8",
-    "staged b'back' b'back' b'back' 8",
-    `punched ${zeros} ${zeros} ${zeros} 0`,
-    "more 0",
-    "more 8192 7",
-    "x 0",
-    "x 8192 7",
-  ]]);
+  assert.deepEqual(
+    [r.err, r.out.trimEnd().split("\n")],
+    ["", [
+      `moved ${zeros} ${zeros} ${zeros} 0`,
+      "target 8192 b'new!' b'new!'",
+      "release 116",
+      "kept b'new!' b'new!' b'new!' 8",
+      "released 8 8",
+      "staged b'back' b'back' b'back' 8",
+      `punched ${zeros} ${zeros} ${zeros} 0`,
+      "more 0",
+      "more 8192 7",
+      "x 0",
+      "x 8192 7",
+    ]],
+  );
   await v.umountAndWait();
 });

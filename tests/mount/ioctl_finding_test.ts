@@ -71,11 +71,15 @@ async function index(v: TestVolume, ino: number): Promise<void> {
   const call = (firstMinor: number): IoctlCall => ({
     path: v.mnt,
     command: READ_XATTR_INDEX,
-    argument: struct(72, [8, 8, firstMinor], [24, 1, 7], [32, 8, 100], [40, 8, -1n], [48, 1, 7], [
-      64,
-      8,
-      9,
-    ]),
+    argument: struct(
+      72,
+      [8, 8, firstMinor],
+      [24, 1, 7],
+      [32, 8, 100],
+      [40, 8, -1n],
+      [48, 1, 7],
+      [64, 8, 9],
+    ),
     buffers: [{ at: 56, bytes: 24 * 9 }],
   });
   const r = await one(call(0));

@@ -201,10 +201,10 @@ async function referringEntries(v: TestVolume): Promise<void> {
     found.push([b.u64(at), name, at]);
     at += b.u16(at + 24);
   }
-  assert.deepEqual(found.map(([dir, name]) => [dir, name]), [[parents[0], "f"], [
-    parents[1],
-    "hard",
-  ]]);
+  assert.deepEqual(found.map(([dir, name]) => [dir, name]), [
+    [parents[0], "f"],
+    [parents[1], "hard"],
+  ]);
   assert.equal((await one(call(32))).result, 1, "what fits");
   assert.equal((await one(call(31))).errno, EINVAL);
   assert.equal((await one(call(1024), { uid: NOBODY })).errno, EPERM);

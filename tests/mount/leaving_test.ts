@@ -134,11 +134,11 @@ hostsTest("df and umount do not wait for a server that is silent", ROOMY, async 
 });
 
 hostsTest("with sync and dirsync, names are durable at once", { count: 1 }, async ([a]) => {
-  const changes = [["dirsync", "mkdir d", "d\n"], ["sync", "mv d e", "e\n"], [
-    "dirsync",
-    "rmdir e",
-    "",
-  ]];
+  const changes = [
+    ["dirsync", "mkdir d", "d\n"],
+    ["sync", "mv d e", "e\n"],
+    ["dirsync", "rmdir e", ""],
+  ];
   let expected = "";
   for (const [option, change, names] of [...changes, ["rw", ":", ""]]) {
     await a.mount(`quorum_slot_nr=0,${option}`);

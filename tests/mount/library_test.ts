@@ -38,11 +38,10 @@ testUnless(
       assert.equal((await run("sh", ["-ec", script], { cwd: dir })).code, 0);
       await using file = await openFile(`${dir}/m/f`);
       const found = await kernelFiemap(file, 0n, 1n << 20n);
-      assert.deepEqual(found.map((e) => [e.logical, e.length, e.unwritten]), [[0n, 4096n, false], [
-        8192n,
-        4096n,
-        true,
-      ]]);
+      assert.deepEqual(found.map((e) => [e.logical, e.length, e.unwritten]), [
+        [0n, 4096n, false],
+        [8192n, 4096n, true],
+      ]);
       await assert.rejects(file.extents().next(), { errno: ENOTTY });
     } finally {
       await run("umount", [`${dir}/m`]);

@@ -403,11 +403,10 @@ for i in range(1, 1100, 2): os.pwrite(fd, b"x", i * 4096)'; truncate -s +8192 sp
     assert.deepEqual(await blocksOf(offline.ino), [0, 2, 1]);
     using _open = await Deno.open(`${v.mnt}/spotted`);
     await Deno.remove(`${v.mnt}/spotted`);
-    assert.deepEqual([errnos(await m.describe([ino])), await blocksOf(ino)], [[E.ENOENT], [
-      550,
-      552,
-      0,
-    ]]);
+    assert.deepEqual(
+      [errnos(await m.describe([ino])), await blocksOf(ino)],
+      [[E.ENOENT], [550, 552, 0]],
+    );
     assert.equal(await blocksOf(NONE), E.ENOENT);
     await m.sync();
     const changed = await collect(m.walk("committed_meta_seq", START, Number.MAX_SAFE_INTEGER));
@@ -432,16 +431,21 @@ for i in range(1, 1100, 2): os.pwrite(fd, b"x", i * 4096)'; truncate -s +8192 sp
       whole({ parent, name: "d" }, { mode: L.S_IFDIR | 0o711 }),
       whole({ parent, name: "l" }, { mode: L.S_IFLNK | 0o777, target: long }),
       whole({ parent, name: "c" }, { mode: L.S_IFCHR | 0o600, rdev: 0xfedcba98 }),
-      whole({ parent, name: "f" }, {
-        mode: L.S_IFREG | 0o6640,
-        project: 2n ** 64n - 1n,
-        retention: true,
-        offline: { size: 5000, dataVersion: 2n ** 63n },
-        xattrs: [[tag, "12"], ["scoutfs.hide.indx.made.19.3", ""], [HIDDEN, ODD, long], [
-          "system.posix_acl_access",
-          ACL,
-        ]],
-      }),
+      whole(
+        { parent, name: "f" },
+        {
+          mode: L.S_IFREG | 0o6640,
+          project: 2n ** 64n - 1n,
+          retention: true,
+          offline: { size: 5000, dataVersion: 2n ** 63n },
+          xattrs: [
+            [tag, "12"],
+            ["scoutfs.hide.indx.made.19.3", ""],
+            [HIDDEN, ODD, long],
+            ["system.posix_acl_access", ACL],
+          ],
+        },
+      ),
     ];
     const inos = await m.make(inodes) as number[];
     for (const [i, { link, offline, xattrs, ...fields }] of inodes.entries()) {
@@ -477,11 +481,10 @@ for i in range(1, 1100, 2): os.pwrite(fd, b"x", i * 4096)'; truncate -s +8192 sp
     for (const i of [0, 1, 2, 4, 5]) {
       const { data } = inodes[i].online!, info = await describe(m, made[i] as number);
       assert.deepEqual(await Deno.readFile(`${v.mnt}/run/${data.length}`), data);
-      assert.deepEqual([info.dataVersion, info.offlineBlocks, info.mtime], [
-        7n,
-        0,
-        inodes[i].mtime,
-      ]);
+      assert.deepEqual(
+        [info.dataVersion, info.offlineBlocks, info.mtime],
+        [7n, 0, inodes[i].mtime],
+      );
     }
   },
 

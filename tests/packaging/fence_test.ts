@@ -127,10 +127,11 @@ Deno.test("ipmi: the command has ended before the host is on again", async () =>
 
 Deno.test("ipmi.check only asks, and wants a running host's power on", async () => {
   for (
-    const [mock, expected] of [["echo Chassis Power is on", 0], ["echo Chassis Power is off", 1], [
-      "exit 1",
-      1,
-    ]] as const
+    const [mock, expected] of [
+      ["echo Chassis Power is on", 0],
+      ["echo Chassis Power is off", 1],
+      ["exit 1", 1],
+    ] as const
   ) {
     const { code, calls } = await fence("ipmi.check", mock, { args: ["--restart"] });
     assert.equal(code, expected);

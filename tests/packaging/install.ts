@@ -46,8 +46,9 @@ scoutfs umount mnt; cd ..
 `;
 
 /** Every file that a page below `home` links to is there. */
-const manualIn = (home: string): string =>
-  `(set -e; cd ${home}; test -s docs/tutorial.md; test -s SECURITY.md
+const manualIn = (
+  home: string,
+): string => `(set -e; cd ${home}; test -s docs/tutorial.md; test -s SECURITY.md
 for page in $(find . -name node_modules -prune -o -name '*.md' -print); do
   for link in $(grep -o ']([^):# ]*[#)]' $page | sed 's/^..//; s/.$//'); do
     test -e "$(dirname $page)/$link" || { echo "$page: no $link"; exit 1; }

@@ -88,8 +88,11 @@ export async function openClient(path: string, config: string): Promise<ArchiveC
           ? await import("./root_file_status.ts")
           : await import("./user_file_status.ts");
         const all = await Array.fromAsync(listOf(paths));
-        await eachStatus(context, all, ({ path, size, data, safety }) =>
-          push({ path, size, data, safety }));
+        await eachStatus(
+          context,
+          all,
+          ({ path, size, data, safety }) => push({ path, size, data, safety }),
+        );
       }, signal),
     find: (top, filter = {}, { signal } = {}) =>
       pushed(

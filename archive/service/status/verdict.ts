@@ -216,8 +216,8 @@ export const REASONS: readonly Reason[] = [
     text: ({ rules: { held } }) =>
       held.files > 0 &&
       `the rules ask for more copies of ${count(held.files, "file")} (${
-          Math.ceil(held.bytes / 2 ** 20)
-        } MiB) that would have to be read from tape, cold storage or a bucket: ` +
+        Math.ceil(held.bytes / 2 ** 20)
+      } MiB) that would have to be read from tape, cold storage or a bucket: ` +
         "run `scoutfs archive rescan` to allow that",
   },
   {

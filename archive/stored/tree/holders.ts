@@ -65,12 +65,11 @@ export function holderOf(info: InodeInfo, hasCopy: boolean): SpaceHolder {
 
 export function holdingsOf(space: Space): [SpaceHolder, bytes: number][] {
   const { allocated, unwritten, behindEnd } = space, holder = HOLDERS[space.holder];
-  const all: [SpaceHolder, number][] = OF_WHOLE_FILES.includes(holder)
-    ? [[holder, allocated]]
-    : [[holder, allocated - unwritten - behindEnd], ["unwritten", unwritten], [
-      "behind_end",
-      behindEnd,
-    ]];
+  const all: [SpaceHolder, number][] = OF_WHOLE_FILES.includes(holder) ? [[holder, allocated]] : [
+    [holder, allocated - unwritten - behindEnd],
+    ["unwritten", unwritten],
+    ["behind_end", behindEnd],
+  ];
   return all.filter(([, bytes]) => bytes > 0);
 }
 

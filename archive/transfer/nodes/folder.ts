@@ -37,7 +37,7 @@ export class SharedFolder {
     const parent = await this.#find();
     return parent !== null &&
       await this.archive.volume.rename({ parent, name: from }, { parent, name: to })
-          .catch(nullFor(ENOENT, EEXIST)) !== null;
+        .catch(nullFor(ENOENT, EEXIST)) !== null;
   }
 
   async remove(name: string): Promise<void> {

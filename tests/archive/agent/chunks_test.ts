@@ -171,9 +171,11 @@ Deno.test("a partly staged file does not fail `verify --online`, and can be copi
 });
 
 Deno.test("keep_online leaves a file's beginning, and a smaller file, online", async () => {
-  const { rig, file, online } = await released(["a"], { keepOnline: BLOCK + 1 }, {
-    chunkBytes: 4 * BLOCK,
-  });
+  const { rig, file, online } = await released(
+    ["a"],
+    { keepOnline: BLOCK + 1 },
+    { chunkBytes: 4 * BLOCK },
+  );
   const small = rig.file("small", 2 * BLOCK);
   assert.equal(online(), 2 * BLOCK);
   assert.equal(await rig.release({ wait: true }), "f already\nsmall already");
@@ -244,9 +246,11 @@ Deno.test("a removed file makes room for its reader and for others, while its co
   disk.remove(disk.at("f"));
   rig.places.b.fault = "away";
   await rig.whileServing(async ({ alerts, done }) => {
-    const half = readAll(rig, { ...file, data: file.data.subarray(0, 50 * CHUNK) }, {
-      length: BLOCK,
-    });
+    const half = readAll(
+      rig,
+      { ...file, data: file.data.subarray(0, 50 * CHUNK) },
+      { length: BLOCK },
+    );
     await rig.sleep(60_000);
     assert.match(alerts.get("staging")!, /^inode \d+ waits/);
     assert.ok(online() > 0 && online() === done.staged.bytes, "nothing was released");

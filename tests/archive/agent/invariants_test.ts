@@ -183,11 +183,10 @@ for (const fault of ["away", "unmounted"] as const) {
       assert.ok(rig.now - monitor.since.oldestWaiter! > 19_000);
       rig.places.a.fault = null;
       await rig.sleep(60_000);
-      assert.deepEqual([rig.disk.failed, monitor.failures.badCopy, [...monitor.alerts]], [
-        [],
-        0,
-        [],
-      ]);
+      assert.deepEqual(
+        [rig.disk.failed, monitor.failures.badCopy, [...monitor.alerts]],
+        [[], 0, []],
+      );
     });
     f.reads();
   });

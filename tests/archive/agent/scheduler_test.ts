@@ -11,11 +11,10 @@ Deno.test("the pause follows from the result: a failure backs off, and a finding
   const pace = { everyMs: 100_000, busyMs: 5, share: { none: 1 / 10, more: 1 / 2 } };
   const after = (result: Partial<JobResult>, failuresInARow = 0) =>
     pauseAfter(pace, { result: { ...NOTHING_DONE, ...result }, tookMs: 10, failuresInARow });
-  assert.deepEqual([after({}), after({ progress: "some" }), after({ progress: "more" })], [
-    100_090,
-    5,
-    10,
-  ]);
+  assert.deepEqual(
+    [after({}), after({ progress: "some" }), after({ progress: "more" })],
+    [100_090, 5, 10],
+  );
   assert.equal(after({ problems: [problem("x", "file", "")] }), 100_090);
   const problems = [problem("x", "target", "")];
   assert.deepEqual([1, 2, 9].map((n) => after({ problems }, n)), [15_040, 30_040, 100_040]);

@@ -31,11 +31,10 @@ Deno.test("each reason has a metric, and an alert that is as grave", async () =>
   const rules = Deno.readTextFileSync(new URL("../../../packaging/alerts.yml", import.meta.url))
     .split("- alert: ");
   const reasons = REASONS.map((reason) => ({ ...reason, text: "" }));
-  const metrics = await metricsText({ mount: "/m", policy: new Rig().policy }, {
-    monitor: new Monitor(() => {}),
-    isKeeper: true,
-    verdict: { level: "critical", reasons },
-  });
+  const metrics = await metricsText(
+    { mount: "/m", policy: new Rig().policy },
+    { monitor: new Monitor(() => {}), isKeeper: true, verdict: { level: "critical", reasons } },
+  );
   for (const { id, level } of REASONS) {
     assert.match(metrics, new RegExp(`^scoutfs_archive_problem{reason="${id}",.*} 1$`, "m"));
     const found = rules.filter((rule) => rule.includes(`, reason: ${id} }`));

@@ -86,10 +86,10 @@ allClear("deleted nothing that is needed", declare, {
       await y.reclaim({}, thereAndBack);
       assert.equal((await new PackRecords(await y.open()).get(pack))?.copies.size, 1);
       assert.deepEqual(await y.textsAt(hadX), textsOf("x", "y"));
-      assert.deepEqual([await y.restore({ paths: ["x"] }), await y.texts()], [
-        [],
-        textsOf("x", "y"),
-      ]);
+      assert.deepEqual(
+        [await y.restore({ paths: ["x"] }), await y.texts()],
+        [[], textsOf("x", "y")],
+      );
     },
   },
   twoAtOnce: {
@@ -112,10 +112,10 @@ allClear("deleted nothing that is needed", declare, {
       const [y, pack] = await Yard.beforeRemoval(), archive = await y.open();
       const term = await takeTerm(archive), depose = before(/^search/, () => takeTerm(archive), 2);
       await assert.rejects(y.reclaim({ term }, depose), DeposedError);
-      assert.deepEqual([y.has(pack), await new DeletionMarks(archive).list("removing")], [
-        true,
-        [],
-      ]);
+      assert.deepEqual(
+        [y.has(pack), await new DeletionMarks(archive).list("removing")],
+        [true, []],
+      );
     },
   },
   host: {

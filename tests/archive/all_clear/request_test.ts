@@ -59,10 +59,10 @@ allClear<Case>("wait: done", (title, body) => Deno.test(title, async () => body(
       disk.write(one.ino, 0, rig.bytes(9));
       assert.match(await said(id), /in.one: the request no longer holds it/);
       const files = await Array.fromAsync(user.files(id));
-      assert.deepEqual(files.map(({ isUnheld, missing }) => [isUnheld, missing]), [[
-        true,
-        undefined,
-      ], [undefined, undefined]]);
+      assert.deepEqual(files.map(({ isUnheld, missing }) => [isUnheld, missing]), [
+        [true, undefined],
+        [undefined, undefined],
+      ]);
     },
     async "one file is let go when all are online"({ user, said, ready }) {
       const id = await ready();

@@ -14,11 +14,10 @@ Deno.test("reading one file over and over is no step toward room while writers a
   };
   assert.equal(stepsOfReadings(1, 5), 20);
   progress.noteWaits(true);
-  assert.deepEqual([stepsOfReadings(1, 5), stepsOfReadings(1, 1), stepsOfReadings(2, 1)], [
-    12,
-    0,
-    4,
-  ]);
+  assert.deepEqual(
+    [stepsOfReadings(1, 5), stepsOfReadings(1, 1), stepsOfReadings(2, 1)],
+    [12, 0, 4],
+  );
   progress.releasedBytes += 1000;
   assert.equal(stepsOfReadings(1, 1), 0, "another user's small file was released");
   progress.noteWaits(false);

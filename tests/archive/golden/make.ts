@@ -213,16 +213,14 @@ async function makeFormat2(m: Maker): Promise<void> {
 }
 
 const SEALED = `compress = "zstd"\nencrypt = "$DIR/targets/age.key"`;
-const tapes = (name: string, barcodes: string) =>
-  `[target.${name}]
+const tapes = (name: string, barcodes: string) => `[target.${name}]
 changer = "/dev/model-changer"
 drives = ["/dev/model-drive"]
 barcodes = "${barcodes}"
 records = "$DIR/targets/${name}.db"`;
 
 /** Each target has the only copy of its files. `imported` are the copies of imported files. */
-const encodedTargets = (imported: string) =>
-  `[target.sealed]
+const encodedTargets = (imported: string) => `[target.sealed]
 directory = "$DIR/targets/sealed"
 ${SEALED}
 [target.encrypted]
@@ -236,9 +234,9 @@ ${tapes("lto", "A*")}
 ${tapes("sealed_lto", "B*")}
 ${SEALED}
 ${
-    ["encrypted", "compressed", "lto", "sealed_lto"]
-      .map((name) => `[[rule]]\npath = "${name}/**"\ncopies = ["${name}"]\n`).join("")
-  }[[rule]]
+  ["encrypted", "compressed", "lto", "sealed_lto"]
+    .map((name) => `[[rule]]\npath = "${name}/**"\ncopies = ["${name}"]\n`).join("")
+}[[rule]]
 path = "old/**"
 copies = [${imported}]
 [[rule]]

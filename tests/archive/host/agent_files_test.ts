@@ -37,11 +37,10 @@ Deno.test("the agent's files: a path that leads to no file names no inode", asyn
 });
 
 for (
-  const [trouble, errno, why] of [[fail, EIO, "Input/output error"], [
-    stall,
-    EAGAIN,
-    "it does not answer",
-  ]] as const
+  const [trouble, errno, why] of [
+    [fail, EIO, "Input/output error"],
+    [stall, EAGAIN, "it does not answer"],
+  ] as const
 ) {
   Deno.test(`the agent's files: no file in the volume counts as absent if lookups ${trouble.name}`, async () => {
     using s = site();

@@ -80,9 +80,11 @@ Deno.test("the socket comes back after it, its link or its directory was removed
 
 Deno.test("a call is repeated if an agent without a queue turns it away", async () => {
   using at = place();
-  const answers = [{ errno: EAGAIN, failure: "later" }, { errno: EBUSY, failure: "busy" }, {
-    ok: 1,
-  }];
+  const answers = [
+    { errno: EAGAIN, failure: "later" },
+    { errno: EBUSY, failure: "busy" },
+    { ok: 1 },
+  ];
   const old = createServer((socket) => socket.resume().end(`${JSON.stringify(answers.shift())}\n`));
   await once(old.listen(at.names.questions), "listening");
   assert.deepEqual(await firstAnswer(at.names.questions, {}), { ok: 1 });

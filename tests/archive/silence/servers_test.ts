@@ -293,8 +293,10 @@ testUnless(whyNoMounts(), "a folder that hangs leaves the rest of its target in 
     target.sizeOf(`packs/ab/${i}`),
     Array.fromAsync(target.list(`packs/ab/ab000000${10 + i}`)),
   ]).flat().map((call) => assert.rejects(call.finally(() => givenUp++), /no reply/));
-  const findings =
-    async () => [await target.sizeOf(sound), await Array.fromAsync(target.list(sound))];
+  const findings = async () => [
+    await target.sizeOf(sound),
+    await Array.fromAsync(target.list(sound)),
+  ];
   assert.deepEqual([await findings(), givenUp], [[9, [sound]], 0]);
   await Promise.all(calls);
   assert.deepEqual(await findings(), [9, [sound]]);

@@ -61,11 +61,10 @@ export class IndexCheck {
     for (const [i, point] of points.entries()) {
       if (point.era !== points[i - 1]?.era) inodes = new Map();
       const heads = this.#heads.filter(({ id, merged }) => id === point.id && !merged?.retired);
-      const head = heads.find(({ previous, merged }) =>
-        !merged && (previous === null ? i > 0 || point.nr === 1 : ids.includes(previous.id))
-      ) ?? heads.findLast(({ merged }) =>
-        merged
-      ) ?? heads[0];
+      const head =
+        heads.find(({ previous, merged }) =>
+          !merged && (previous === null ? i > 0 || point.nr === 1 : ids.includes(previous.id))
+        ) ?? heads.findLast(({ merged }) => merged) ?? heads[0];
       apply({ head, place: { objects: this.#objects } }, inodes);
       compare(kept.index, point, inodes);
       if (point === points.at(-1)) compareSizes(kept.index, point, inodes);

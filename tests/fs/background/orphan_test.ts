@@ -82,11 +82,10 @@ Deno.test("orphans: rename over the last link and rmdir delete too", async () =>
   await m.run((op, fs) => rmdir(op, fs, 1, b("d")));
   await m.fs.orphans.drain();
   await m.sync();
-  assert.deepEqual([itemsOf(m.cluster, f), itemsOf(m.cluster, d), orphans(m.cluster)], [
-    [],
-    [],
-    [],
-  ]);
+  assert.deepEqual(
+    [itemsOf(m.cluster, f), itemsOf(m.cluster, d), orphans(m.cluster)],
+    [[], [], []],
+  );
   assertSound(m.cluster);
   await m.unmount();
 });
@@ -173,11 +172,10 @@ Deno.test("orphans: what was committed before is deleted from the trees", async 
   m.fs.refs.forget(t, 2);
   await m.fs.orphans.drain();
   await m.sync();
-  assert.deepEqual([itemsOf(m.cluster, t), itemsOf(m.cluster, f), orphans(m.cluster)], [
-    [],
-    [],
-    [],
-  ]);
+  assert.deepEqual(
+    [itemsOf(m.cluster, t), itemsOf(m.cluster, f), orphans(m.cluster)],
+    [[], [], []],
+  );
   assertSound(m.cluster);
   await m.unmount();
 });

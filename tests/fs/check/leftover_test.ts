@@ -39,9 +39,9 @@ Deno.test("a nameless inode with an index item, or with a size, is damage", asyn
       await withInode({ mode, size: 1 }),
     ]
   ) {
-    assert.deepEqual([codes.includes("inode-nlink"), codes.includes("inode-leftover")], [
-      true,
-      false,
-    ]);
+    assert.deepEqual(
+      [codes.includes("inode-nlink"), codes.includes("inode-leftover")],
+      [true, false],
+    );
   }
 });

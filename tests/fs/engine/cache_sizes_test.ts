@@ -30,8 +30,11 @@ Deno.test("the caches stay within cache_size, and none is too small to work", ()
 Deno.test("the default follows the host, or the tightest control group above the mount", () => {
   const of = (host: number, groups: string, files: Record<string, string>) =>
     defaultCacheBytes(
-      usableMemory(host, (path) =>
-        path === "/proc/self/cgroup" ? groups : files[path.replace("/sys/fs/cgroup/", "")] ?? ""),
+      usableMemory(
+        host,
+        (path) =>
+          path === "/proc/self/cgroup" ? groups : files[path.replace("/sys/fs/cgroup/", "")] ?? "",
+      ),
     );
   assert.equal(of(16 * GIB, "", {}), 2 * GIB);
   assert.equal(of(512 * GIB, "0::/a\n", { "a/memory.max": "max\n" }), 4 * GIB);

@@ -17,11 +17,10 @@ Deno.test("defaults are those of the reference", () => {
     [o.acl, o.dataPreallocBlocks, o.dataPreallocContigOnly, o.inoAllocPerLock, o.metadevPath],
     [true, 2048, true, 1024, "/dev/m"],
   );
-  assert.deepEqual([o.orphanScanDelayMs, o.quorumSlotNr, o.tcpKeepaliveTimeoutMs], [
-    10000,
-    0,
-    24000,
-  ]);
+  assert.deepEqual(
+    [o.orphanScanDelayMs, o.quorumSlotNr, o.tcpKeepaliveTimeoutMs],
+    [10000, 0, 24000],
+  );
 });
 
 Deno.test("numbers are decimal, hexadecimal or octal; the last one of a repeated option counts", () => {

@@ -251,11 +251,10 @@ Deno.test("an item written for another object is newer than that object's lock",
   await fs.trans.commit();
   const { seqs } = logTree(cluster);
   const seqOf = (seq: number, ino: number) => seqs.get(`${metaSeqKey(seq, ino)}`);
-  assert.deepEqual([seqOf(t, 1), seqOf(t, 2), seqOf(t - 1, 3)], [
-    inode.writeSeq,
-    index.writeSeq,
-    inode.writeSeq,
-  ]);
+  assert.deepEqual(
+    [seqOf(t, 1), seqOf(t, 2), seqOf(t - 1, 3)],
+    [inode.writeSeq, index.writeSeq, inode.writeSeq],
+  );
   await unmount(cluster, m);
 });
 

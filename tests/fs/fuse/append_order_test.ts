@@ -23,9 +23,11 @@ for (const isWhole of [true, false]) {
     space.resolve();
     await first;
     if (isWhole) await Promise.all(later);
-    else {await Promise.all(later.map((answer) =>
-        assert.rejects(async () => await answer, { errno: ENOSPC })
-      ));}
+    else {
+      await Promise.all(
+        later.map((answer) => assert.rejects(async () => await answer, { errno: ENOSPC })),
+      );
+    }
     assert.deepEqual(written, [
       "of another thread",
       "first",

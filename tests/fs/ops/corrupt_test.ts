@@ -120,11 +120,10 @@ Deno.test("corruption: symbolic links", async () => {
   for (const ino of [one, two, three, four, five]) {
     await eio(m, (op, fs) => readlink(op, fs, ino));
   }
-  assert.deepEqual([...m.fs.corruptions], [
-    ["SC_SYMLINK_MISSING_ITEM", 1],
-    ["SC_SYMLINK_NOT_NULL_TERM", 1],
-    ["SC_SYMLINK_INODE_SIZE", 2],
-  ]);
+  assert.deepEqual(
+    [...m.fs.corruptions],
+    [["SC_SYMLINK_MISSING_ITEM", 1], ["SC_SYMLINK_NOT_NULL_TERM", 1], ["SC_SYMLINK_INODE_SIZE", 2]],
+  );
   await m.unmount();
 });
 

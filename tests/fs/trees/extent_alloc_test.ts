@@ -87,17 +87,16 @@ Deno.test("any sequence of inserts, removes and takes equals a set of blocks", a
           } else assert.throws(() => removeExtent(t, root, start, len), CorruptError);
         } else if (what === "take") {
           const e = takeFront(t, root, len);
-          const best = runs(model).sort((a, b) =>
-            extentOrder(b.len) - extentOrder(a.len) || a.start + a.len - b.start - b.len
-          )[0];
+          const best =
+            runs(model).sort((a, b) =>
+              extentOrder(b.len) - extentOrder(a.len) || a.start + a.len - b.start - b.len
+            )[0];
           assert.deepEqual(
             e,
             best === undefined ? null : { start: best.start, len: Math.min(len, best.len) },
           );
           if (e !== null) {
-            range(e.start, e.start + e.len).forEach((b) =>
-              model.delete(b)
-            );
+            range(e.start, e.start + e.len).forEach((b) => model.delete(b));
           }
         } else {
           t.writer.write();

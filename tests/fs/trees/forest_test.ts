@@ -52,11 +52,14 @@ function entriesOf(t: TestTree, file: SrchFile): Entry[] {
 }
 
 Deno.test("what is appended to a search file is read back, in order, with true bounds", async () => {
-  const entry = fc.record({
-    hash: fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
-    ino: fc.integer({ min: 1, max: 2 ** 40 }),
-    id: fc.nat(1000),
-  }, { noNullPrototype: true });
+  const entry = fc.record(
+    {
+      hash: fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
+      ino: fc.integer({ min: 1, max: 2 ** 40 }),
+      id: fc.nat(1000),
+    },
+    { noNullPrototype: true },
+  );
   await fc.assert(
     fc.property(fc.array(fc.array(entry, { maxLength: 40 }), { maxLength: 5 }), (transactions) => {
       const t = newTree(), file = SrchFile.alloc();
@@ -73,16 +76,14 @@ Deno.test("what is appended to a search file is read back, in order, with true b
           a.hash !== b.hash ? (a.hash < b.hash ? -1 : 1) : a.ino - b.ino || a.id - b.id
         );
         const [first, last] = [sorted[0]!, sorted.at(-1)!];
-        assert.deepEqual([file.first.hash, file.first.ino, file.first.id], [
-          first.hash,
-          first.ino,
-          first.id,
-        ]);
-        assert.deepEqual([file.last.hash, file.last.ino, file.last.id], [
-          last.hash,
-          last.ino,
-          last.id,
-        ]);
+        assert.deepEqual(
+          [file.first.hash, file.first.ino, file.first.id],
+          [first.hash, first.ino, first.id],
+        );
+        assert.deepEqual(
+          [file.last.hash, file.last.ino, file.last.id],
+          [last.hash, last.ino, last.id],
+        );
       }
     }),
     { numRuns: 50 },

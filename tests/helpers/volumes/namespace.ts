@@ -166,10 +166,10 @@ export class Namespace {
   }
 
   #node(n: Node, items: BuildItem[]): void {
-    items.push({ key: inodeKey(n.ino), val: inodeVal(n) }, {
-      key: metaSeqKey(n.metaSeq, n.ino),
-      val: NONE,
-    });
+    items.push(
+      { key: inodeKey(n.ino), val: inodeVal(n) },
+      { key: metaSeqKey(n.metaSeq, n.ino), val: NONE },
+    );
     if ((n.mode & S_IFMT) === 0o100000) {
       items.push({ key: dataSeqKey(n.dataSeq, n.ino), val: NONE });
     }

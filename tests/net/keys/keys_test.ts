@@ -160,10 +160,10 @@ Deno.test("a record that is repeated or sent back ends its connection", async ()
       assert.ok(hello.by instanceof SimStream);
       hello.by.send(first.bytes);
       await world.run(100);
-      assert.deepEqual([heard.server, heard.ends[0]], [
-        "abcd",
-        "a message failed its authentication",
-      ]);
+      assert.deepEqual(
+        [heard.server, heard.ends[0]],
+        ["abcd", "a message failed its authentication"],
+      );
     }
   }
 });

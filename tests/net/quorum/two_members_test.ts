@@ -85,9 +85,8 @@ Deno.test("while fencing fails, two members that are split take turns at it", as
     const asked: FenceRequest[] = [];
     let overlaps = 0;
     c.onFenceRequest = (request) => {
-      overlaps += asked.filter(({ rid, state }) =>
-        rid !== request.rid && state === "pending"
-      ).length;
+      overlaps +=
+        asked.filter(({ rid, state }) => rid !== request.rid && state === "pending").length;
       asked.push(request);
     };
     c.fence = seed % 2 === 0 ? "refuse" : "absent";

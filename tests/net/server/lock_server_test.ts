@@ -134,11 +134,10 @@ Deno.test("the oldest request blocks later ones (27)", () => {
   server.request(a, 1, lockMessage(KEYS[0], 0, LOCK_READ));
   server.request(b, 1, lockMessage(KEYS[0], 0, LOCK_WRITE));
   server.request(c, 1, lockMessage(KEYS[0], 0, LOCK_READ)); // compatible with a, but later than b
-  assert.deepEqual([a.take(), b.take(), c.take()], [
-    ["grant NULL→READ", "invalidate READ→NULL"],
-    [],
-    [],
-  ]);
+  assert.deepEqual(
+    [a.take(), b.take(), c.take()],
+    [["grant NULL→READ", "invalidate READ→NULL"], [], []],
+  );
   server.invalidated(a, lockMessage(KEYS[0], LOCK_READ, LOCK_NULL));
   assert.deepEqual([b.take(), c.take()], [["grant NULL→WRITE", "invalidate WRITE→READ"], []]);
   server.invalidated(b, lockMessage(KEYS[0], LOCK_WRITE, LOCK_READ));

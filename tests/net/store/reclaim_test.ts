@@ -152,10 +152,9 @@ Deno.test("start: log trees of unknown mounts are retired", async () => {
   await next.start();
   const found = sound(dev);
   same(found.logTrees.map((lt) => lt.isFinalized), [false, true, false]);
-  same(next.mountedClients().map((m) => [m.rid, m.quorum, m.addr.port]), [[5n, true, 40000], [
-    7n,
-    true,
-    40000,
-  ]]);
+  same(next.mountedClients().map((m) => [m.rid, m.quorum, m.addr.port]), [
+    [5n, true, 40000],
+    [7n, true, 40000],
+  ]);
   ok(next.isMountedClient(5n) && !next.isMountedClient(6n));
 });

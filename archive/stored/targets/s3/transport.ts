@@ -115,14 +115,17 @@ export class Transport {
       });
     const reply = await inTime(send, longWait, body?.length);
     const reader = reply.body?.getReader(), forBody = longWait?.coversBody ? longWait : undefined;
-    const stream = new ReadableStream<Uint8Array>({
-      pull: async (to) => {
-        const chunk = reader && (await inTime(() => reader.read(), forBody)).value;
-        if (chunk === undefined) to.close();
-        else to.enqueue(chunk);
+    const stream = new ReadableStream<Uint8Array>(
+      {
+        pull: async (to) => {
+          const chunk = reader && (await inTime(() => reader.read(), forBody)).value;
+          if (chunk === undefined) to.close();
+          else to.enqueue(chunk);
+        },
+        cancel: () => reader?.cancel(),
       },
-      cancel: () => reader?.cancel(),
-    }, { highWaterMark: 0 });
+      { highWaterMark: 0 },
+    );
     return { response: { ...reply, body: stream } };
   }
 

@@ -497,8 +497,9 @@ export class TapeRecords implements Disposable {
    * upper bound, because no key has a character above `z`.
    */
   keys(prefix: string, after: string): string[] {
-    const page = (table: string) =>
-      `SELECT * FROM (SELECT key FROM ${table} WHERE key >= ?1 AND key < ?2
+    const page = (
+      table: string,
+    ) => `SELECT * FROM (SELECT key FROM ${table} WHERE key >= ?1 AND key < ?2
         ORDER BY key LIMIT ${PAGE_ROWS})`;
     const sql = `${page("packs")} UNION ALL ${page("held")} ORDER BY key LIMIT ${PAGE_ROWS}`;
     const first = after < prefix ? prefix : `${after} `;

@@ -126,12 +126,14 @@ export class Tries {
     if (scope === "moment" || scope === "drive" || isStuck) {
       aside.add(this.#pathOf(drive), { work, reason: e.message });
       this.#excluded.add(drive);
-    } else {this.#noteAmbiguous({
+    } else {
+      this.#noteAmbiguous({
         drive,
         work,
         error: e,
         place: e instanceof TapeDamage ? e.place : work,
-      });}
+      });
+    }
     if (isStuck) throw this.#setAside("load", new Error(`it is stuck in ${this.#pathOf(drive)}`));
     if (aside.drivesToUse(this.#avoided).length > 0) return;
     const last = this.#ambiguousFailures.at(-1);

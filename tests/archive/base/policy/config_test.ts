@@ -56,33 +56,36 @@ credentials_command = "/mnt/vol/keys --token='/mnt/vol/token' https://keys.examp
 Deno.test("a full file, with any line ends and byte order mark", () => {
   const windows = `\ufeff${FULL.replaceAll("\n", "\r\n")}`;
   for (const { policy } of [parse(FULL), parse(windows), parse(windows, "utf16le")]) {
-    assert.deepEqual({ ...policy, text: null, rules: [] }, {
-      text: null,
-      agentFiles: ["f", "/etc/scoutfs/key"],
-      settleMs: 600_000,
-      copyWithinMs: 1_800_000,
-      packBytes: 2 ** 32,
-      chunkBytes: 4 << 20,
-      keepers: null,
-      takeoverMs: 60_000,
-      copyRate: Infinity,
-      writeWaitMs: 1_800_000,
-      unaskedDownload: { billed: new Set(["cloud"]), bytes: 100 * 2 ** 30 },
-      samFlags: false,
-      rootOnly: undefined,
-      release: { above: 0.85, downTo: 0.7 },
-      requests: { keepMs: DAY_MS, mostKeepMs: 30 * DAY_MS, perUser: 0.5, total: 0.7 },
-      catalog: { targets: ["nas", "cloud"], everyMs: 900_000, keepMs: 90 * DAY_MS },
-      reclaim: {
-        everyMs: null,
-        graceMs: 7 * DAY_MS,
-        waste: 0.05,
-        paidMs: new Map([["nas", 0], ["cloud", 90 * DAY_MS]]),
+    assert.deepEqual(
+      { ...policy, text: null, rules: [] },
+      {
+        text: null,
+        agentFiles: ["f", "/etc/scoutfs/key"],
+        settleMs: 600_000,
+        copyWithinMs: 1_800_000,
+        packBytes: 2 ** 32,
+        chunkBytes: 4 << 20,
+        keepers: null,
+        takeoverMs: 60_000,
+        copyRate: Infinity,
+        writeWaitMs: 1_800_000,
+        unaskedDownload: { billed: new Set(["cloud"]), bytes: 100 * 2 ** 30 },
+        samFlags: false,
+        rootOnly: undefined,
+        release: { above: 0.85, downTo: 0.7 },
+        requests: { keepMs: DAY_MS, mostKeepMs: 30 * DAY_MS, perUser: 0.5, total: 0.7 },
+        catalog: { targets: ["nas", "cloud"], everyMs: 900_000, keepMs: 90 * DAY_MS },
+        reclaim: {
+          everyMs: null,
+          graceMs: 7 * DAY_MS,
+          waste: 0.05,
+          paidMs: new Map([["nas", 0], ["cloud", 90 * DAY_MS]]),
+        },
+        verify: { everyMs: 90 * DAY_MS, bytesPerSecond: 10 << 20 },
+        audit: { everyMs: 7 * DAY_MS, share: 0.1, cheapInodes: 10_000 },
+        rules: [],
       },
-      verify: { everyMs: 90 * DAY_MS, bytesPerSecond: 10 << 20 },
-      audit: { everyMs: 7 * DAY_MS, share: 0.1, cheapInodes: 10_000 },
-      rules: [],
-    });
+    );
     assert.deepEqual(effectiveRule(policy, FILE, ["scratch/.a"]).copies, []);
     assert.deepEqual(effectiveRule(policy, FILE, ["a"]).copies, ["cloud", "nas"]);
   }

@@ -44,10 +44,11 @@ Deno.test("each choice in braces is a glob, and an empty choice is not its direc
     ["{/mnt/vol/a,/mnt/vol/b/}", ["a", "b/c"], ["b", "c", "mnt/vol/a"]],
     ["{raw/,results/}", ["raw/a", "d/results/a"], ["raw", "d/results"]],
     ["{*.tmp,/scratch}", ["a.tmp", "scratch/a"], ["d/a.tmp", "d/scratch"]],
-    ["/projects/{2020..2026}", ["projects/2020/a", "projects/2026"], [
-      "projects/2027",
-      "projects/2",
-    ]],
+    [
+      "/projects/{2020..2026}",
+      ["projects/2020/a", "projects/2026"],
+      ["projects/2027", "projects/2"],
+    ],
     ["scan{10..12}*", ["scan10", "scan12.tif"], ["scan13", "scan25", "scan2027/a"]],
     ["tmp/{a,b,}", ["tmp/a/x", "tmp/b"], ["tmp/c", "tmp"]],
     ["tmp/{a/b,}", ["tmp/a/b"], ["tmp/c"]],

@@ -21,9 +21,11 @@ procedureTest(
 
   cd $home
   ${
-    shown("restoring-files#mount-the-past/1", {}, {
-      after: "past=$!; eventually 'grep -qs serving $printed'",
-    })
+    shown(
+      "restoring-files#mount-the-past/1",
+      {},
+      { after: "past=$!; eventually 'grep -qs serving $printed'" },
+    )
   }
   cd $top; start_agent; cd $home
   ${shown("../users#see-what-is-offline")}
@@ -47,9 +49,15 @@ procedureTest(
 
   mv /srv/archive /srv/away
   ${
-    shown("requests#ask-wait-and-let-go", {}, { until: "staging" }, {
-      before: "mv /srv/away /srv/archive; eventually 'archive requests | grep -q \"done .*held\"'",
-    })
+    shown(
+      "requests#ask-wait-and-let-go",
+      {},
+      { until: "staging" },
+      {
+        before:
+          "mv /srv/away /srv/archive; eventually 'archive requests | grep -q \"done .*held\"'",
+      },
+    )
   }
   ${shown("requests#holds", { exit: 1 })}
 

@@ -91,10 +91,11 @@ Deno.test("a bad path fails alone, and nothing is told of what the user cannot r
   own("closed", { mode: 0o40700 });
   own("lab", { mode: 0o40750, gid: LAB });
   for (
-    const [name, target] of [["out", "/etc/passwd"], ["up", "../../etc/passwd"], [
-      "in",
-      "/mnt/closed/secret",
-    ]]
+    const [name, target] of [
+      ["out", "/etc/passwd"],
+      ["up", "../../etc/passwd"],
+      ["in", "/mnt/closed/secret"],
+    ]
   ) {
     disk.create(disk.at(`lab/${name}`), { mode: S_IFLNK | 0o777, target });
   }
@@ -232,9 +233,10 @@ Deno.test("past the limits of body, paths, calls under way and rate, calls are r
   assert.equal(await statusOf(JSON.stringify(filesOf('\\"'.concat("{[,".repeat(1e6))))), 201);
   let pulled = 0;
   const endless = () =>
-    new ReadableStream({ pull: (to) => (pulled += 1 << 16, to.enqueue(new Uint8Array(1 << 16))) }, {
-      highWaterMark: 0,
-    });
+    new ReadableStream(
+      { pull: (to) => (pulled += 1 << 16, to.enqueue(new Uint8Array(1 << 16))) },
+      { highWaterMark: 0 },
+    );
   assert.equal(await statusOf(endless(), { "content-length": `${MOST_BODY_BYTES + 1}` }), 413);
   assert.equal((await send("wrong", "POST stage", endless())).status, 401);
   assert.equal(pulled, 0);

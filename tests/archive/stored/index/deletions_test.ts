@@ -200,10 +200,11 @@ Deno.test("a version between two points is listed, also if only its stamp is in 
   s.put("d/one", "not copied");
   await s.point();
   const versions = await versionsOf(s.env(), "d/one");
-  assert.deepEqual(versions.map((v) => [v.size, v.restorable]), [[5, true], [6, true], [
-    10,
-    false,
-  ]]);
+  assert.deepEqual(versions.map((v) => [v.size, v.restorable]), [
+    [5, true],
+    [6, true],
+    [10, false],
+  ]);
 });
 
 for (const isRolledBack of [false, true]) {
@@ -216,10 +217,10 @@ for (const isRolledBack of [false, true]) {
     if (isRolledBack) s.disk = snapshot;
     const env = s.env({ step: (what) => void lists.push(what) });
     assert.deepEqual(await s.restore({ paths: ["brief"] }, env), []);
-    assert.deepEqual([(await s.texts()).brief, lists.includes("a: list packs/")], [
-      "brief",
-      isRolledBack,
-    ]);
+    assert.deepEqual(
+      [(await s.texts()).brief, lists.includes("a: list packs/")],
+      ["brief", isRolledBack],
+    );
   });
 }
 
@@ -243,11 +244,10 @@ Deno.test("a file that is deleted while the point that records it is written doe
   for (const path of doomed.slice(0, 2)) s.put(path, path);
   await s.copy();
   await s.point({ onInodes: () => Promise.resolve(s.remove(...doomed.splice(0))) });
-  assert.deepEqual([doomed, await restoredPaths(s), fullScans(s)], [
-    [],
-    [...s.disk.tree().keys()],
-    1,
-  ]);
+  assert.deepEqual(
+    [doomed, await restoredPaths(s), fullScans(s)],
+    [[], [...s.disk.tree().keys()], 1],
+  );
   await s.run();
   assert.deepEqual(await s.restore({ paths: ["d/brief"] }), []);
   assert.equal((await s.texts())["d/brief"], "d/brief");

@@ -44,10 +44,12 @@ function targetAt(
   name = "t",
 ): S3Target {
   const given = { s3: `${endpoint}/vault`, credentials_command: "echo KEYID:SECRET", ...more };
-  return new S3Target(name, v.parse(S3, given), { clock, monitor }, {
-    deadlineMs,
-    pausesMs: [0, 0],
-  });
+  return new S3Target(
+    name,
+    v.parse(S3, given),
+    { clock, monitor },
+    { deadlineMs, pausesMs: [0, 0] },
+  );
 }
 
 function faultTest(
@@ -418,11 +420,10 @@ faultTest("preparing tries a thaw, or says that it did not", {}, async (server, 
     void (op === "restore" && orders.push(new TextDecoder().decode(body)));
   assert.match(await said(cold), /took an order to thaw/);
   assert.match(orders.join(), /<Tier>Bulk</);
-  const refusals = [[403, "AccessDenied", /s3:RestoreObject/], [
-    400,
-    "InvalidArgument",
-    /set thaw_tier/,
-  ]] as const;
+  const refusals = [
+    [403, "AccessDenied", /s3:RestoreObject/],
+    [400, "InvalidArgument", /set thaw_tier/],
+  ] as const;
   for (const [status, code, advice] of refusals) {
     server.fault = ({ op }) => op === "restore" ? refusal(status, code) : undefined;
     await assert.rejects(cold.prepare(), unavailable(advice));
@@ -575,11 +576,12 @@ Deno.test("TLS with a self-signed certificate that is marked as an authority", a
     );
     return new FaultyS3({ cert, key });
   };
-  const refused = [["good", null, /set ca/], ["other", "good", /set ca/], [
-    "misnamed",
-    "misnamed",
-    /subjectAltName/,
-  ], ["expired", "expired", /renew/]] as const;
+  const refused = [
+    ["good", null, /set ca/],
+    ["other", "good", /set ca/],
+    ["misnamed", "misnamed", /subjectAltName/],
+    ["expired", "expired", /renew/],
+  ] as const;
   for (const [shown, trusted, advice] of refused) {
     await using server = serverWith(shown);
     using target = targetAt(server, trusted ? { ca: `${cwd}/${trusted}` } : {});

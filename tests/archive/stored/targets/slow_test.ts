@@ -318,10 +318,10 @@ benchTest("keys outlast failures of their command while they are valid", async (
     give("FIRST", lifeMs);
     assert.equal(await usedAfter(0), "FIRST");
     fail();
-    assert.deepEqual([await usedAfter(stillValidMs!), await usedAfter(2 * MINUTE_MS)], [
-      "FIRST",
-      "FIRST",
-    ]);
+    assert.deepEqual(
+      [await usedAfter(stillValidMs!), await usedAfter(2 * MINUTE_MS)],
+      ["FIRST", "FIRST"],
+    );
     assert.match(
       b.notes.splice(0).join("\n"),
       /^target t: credentials_command: exit status 1; the last keys .*$/,

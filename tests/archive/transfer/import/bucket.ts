@@ -23,11 +23,11 @@ export function serve(
     if (op === "list") {
       const keys = [...objects.keys()].filter((key) => key.startsWith(query.get("prefix")!));
       const from = Number(query.get("continuation-token") ?? 0);
-      const contents = keys.slice(from, from + 2).map((key) =>
-        `<Contents><Key>${new URLSearchParams({ key }).toString().slice(4)}</Key>
+      const contents = keys.slice(from, from + 2).map((
+        key,
+      ) => `<Contents><Key>${new URLSearchParams({ key }).toString().slice(4)}</Key>
         <ETag>${etagOf(key)}</ETag><Size>${listedSize(key)}</Size>
-        <LastModified>2020-01-01T00:00:00.250Z</LastModified></Contents>`
-      );
+        <LastModified>2020-01-01T00:00:00.250Z</LastModified></Contents>`);
       return new Response(`<Result><EncodingType>url</EncodingType>${contents.join("")}
         <IsTruncated>${from + 2 < keys.length}</IsTruncated>
         <NextContinuationToken>${from + 2}</NextContinuationToken></Result>`);

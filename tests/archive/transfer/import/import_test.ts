@@ -274,10 +274,10 @@ Deno.test("a source that has moved takes over the files that waited for its old 
   assert.equal(await rig.needsAfterRepeat("moved"), "can go, repeat");
   rig.sh("rm -r moved");
   await rig.stage();
-  assert.deepEqual([rig.disk.read(rig.ino("in/d/large")), rig.ino("in/a")], [
-    large,
-    rig.ino("in/d/a2"),
-  ]);
+  assert.deepEqual(
+    [rig.disk.read(rig.ino("in/d/large")), rig.ino("in/a")],
+    [large, rig.ino("in/d/a2")],
+  );
 });
 
 Deno.test("a second source cannot go while the files that it found wait for the first", async () => {
@@ -431,10 +431,10 @@ Deno.test("a bag is checked by its manifests, as a directory and in a tar file",
     cd ..; tar cf bag.tar bag`);
   for (const [source, to] of [["bag", "1/bag"], ["bag.tar", "2"]]) {
     const [problem, ...more] = await rig.import(source, { to });
-    assert.deepEqual([problem.slice(1), more], [
-      "/bag/data/extra: no manifest of its bag lists it",
-      [],
-    ]);
+    assert.deepEqual(
+      [problem.slice(1), more],
+      ["/bag/data/extra: no manifest of its bag lists it", []],
+    );
   }
   const failed = linesWith(await rig.copy(), "failed").map((line) => line.split(" ")[0]);
   assert.deepEqual(failed, ["1/bag/data/bad", "2/bag/data/bad"]);

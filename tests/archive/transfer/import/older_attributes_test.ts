@@ -39,11 +39,10 @@ Deno.test("a repeat brings in the members that 0.3 missed or got wrong", async (
   await importAsOlder(rig);
   rig.sh(`cd src; sed -i 1s/1/2/ large; echo 3 >missed; ${PACK}`);
   assert.deepEqual(await rig.import("x.zip", { maxUnpacked: 3e6 }), []);
-  assert.deepEqual([rig.counts.replaced, rig.text("in/large")[0], rig.text("in/missed")], [
-    1,
-    "2",
-    "3\n",
-  ]);
+  assert.deepEqual(
+    [rig.counts.replaced, rig.text("in/large")[0], rig.text("in/missed")],
+    [1, "2", "3\n"],
+  );
 });
 
 const rewrite = (rig: ImportRig) =>

@@ -10,8 +10,7 @@ const TREE =
   head -c 300000 /dev/zero >zeros; ln -s d link; find . -exec touch -h -d @1000000000 {} +; cd ..; tar cf t.tar -C src .`;
 const SEVEN = "$(command -v 7zz || command -v 7z) a -bso0 -snl";
 const belowRoot = ({ "": _, ...rest }: Listing) => rest;
-const zipOf = (body: string) =>
-  `python3 -W ignore - <<'END'
+const zipOf = (body: string) => `python3 -W ignore - <<'END'
 import struct, zipfile as Z, zlib
 def add(name, data="x", **fields):
     info = Z.ZipInfo(name)

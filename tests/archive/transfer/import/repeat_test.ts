@@ -147,11 +147,10 @@ Deno.test("a change of owner that is interrupted opens nothing, and the next imp
     rig.step = () => {};
     const { gid, mode } = edit(rig, "a");
     assert.ok(gid === 5 || (mode & 0o77) === 0);
-    assert.deepEqual([await rig.import(), edit(rig, "a").uid, edit(rig, "a").mode & 0o777], [
-      [],
-      7,
-      0o600,
-    ]);
+    assert.deepEqual(
+      [await rig.import(), edit(rig, "a").uid, edit(rig, "a").mode & 0o777],
+      [[], 7, 0o600],
+    );
   }
 });
 

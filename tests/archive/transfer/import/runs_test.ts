@@ -103,11 +103,10 @@ for (const lacksMake of [false, true]) {
     for (const bad of NAMES) {
       rig.sh(`LC_ALL=C sed 's/text of ${bad}/test of ${bad}/' t.zip >${bad}.zip; cp t.tgz ${bad}.tgz
         sed '/ ${bad}$/s/^..../0000/' sums >wrong`);
-      const faults = [[`${bad}.zip`, [], "bad CRC"], [
-        `${bad}.tgz`,
-        ["wrong"],
-        "checksum",
-      ]] as const;
+      const faults = [
+        [`${bad}.zip`, [], "bad CRC"],
+        [`${bad}.tgz`, ["wrong"], "checksum"],
+      ] as const;
       for (const [to, lists, why] of faults) {
         const problems = await rig.import(to, { to, lists, mount: mountOf(rig, lacksMake) });
         assert.match(problems.join("\n"), new RegExp(`^${to}/${bad}: .*${why}.*$`));

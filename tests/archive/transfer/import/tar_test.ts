@@ -23,8 +23,7 @@ const TREE = `mkdir -p src/${LONG}/${LONG}; cd src
 const ATTRIBUTES =
   `setfattr -n 'user.a=b%3D ü' -v 0x00ff0a src/a; setfacl -m u:daemon:rx,g:4321:r src/holes
   setfacl -dm u:4321:rwx src/${LONG}`;
-const python = (body: string) =>
-  `python3 -c 'import io, tarfile as T
+const python = (body: string) => `python3 -c 'import io, tarfile as T
 def add(name, data=b"", **fields):
     info = T.TarInfo(name); info.size = len(data)
     for key, value in fields.items(): setattr(info, key, value)

@@ -206,10 +206,10 @@ Deno.test("`stage` goes on when the metadata device fills up, and tells of each 
     rig.before(/read packs/, () => rig.disk.isMetaFull = true, nth);
     const lines = await rig.stage({ wait: true });
     assert.ok(rig.disk.isMetaFull);
-    assert.deepEqual([lines.match(/f\d+/g)?.length, lines.match(/done|already/g)?.length], [
-      12,
-      12,
-    ]);
+    assert.deepEqual(
+      [lines.match(/f\d+/g)?.length, lines.match(/done|already/g)?.length],
+      [12, 12],
+    );
     for (const file of files) file.reads();
   }
 });

@@ -84,10 +84,13 @@ Deno.test("what is to come first is finished before anything else is begun", asy
 Deno.test("an unfinished directory lets only those pass whom the finished one will", async () => {
   const acl = (user: number, group: number, mask: number, other: number) =>
     textOfBytes(A.encodeAcl(
-      [[A.ACL_USER_OBJ, 7], [A.ACL_USER, user], [A.ACL_GROUP_OBJ, group], [A.ACL_MASK, mask], [
-        A.ACL_OTHER,
-        other,
-      ]]
+      [
+        [A.ACL_USER_OBJ, 7],
+        [A.ACL_USER, user],
+        [A.ACL_GROUP_OBJ, group],
+        [A.ACL_MASK, mask],
+        [A.ACL_OTHER, other],
+      ]
         .map(([tag, perm]) => ({ tag, perm, id: 5 })),
     ));
   const cases: [mode: number, acl: string | null, meanwhile: number][] = [

@@ -85,10 +85,10 @@ Deno.test("the packs of an archive of format 3 give its files without the catalo
 Deno.test("the packs of an archive of format 2 give its files without the catalog", async () => {
   const { s, texts } = await load("format2.json.gz");
   s.drop("catalog/");
-  assert.deepEqual([await restoreAll(s), await s.texts()], [
-    ["damage", ...UNFINISHED_OR_MARKED],
-    texts,
-  ]);
+  assert.deepEqual(
+    [await restoreAll(s), await s.texts()],
+    [["damage", ...UNFINISHED_OR_MARKED], texts],
+  );
 });
 
 for (const how of ["adopted", "upgraded"]) {

@@ -37,12 +37,10 @@ const reasons = ({ left }: { left: readonly { reason: string }[] }) =>
 Deno.test("packs and points move without staging, and the target stays empty", async () => {
   const [y, hadX] = await begin(), had = y.everything();
   await drain(await y.open(), { target: "a", dryRun: true }, (plan) => {
-    assert.deepEqual([plan.to, plan.packs, plan.points, plan.bytesToCopy], [
-      ["b"],
-      2,
-      2,
-      plan.bytes,
-    ]);
+    assert.deepEqual(
+      [plan.to, plan.packs, plan.points, plan.bytesToCopy],
+      [["b"], 2, 2, plan.bytes],
+    );
   });
   assert.deepEqual(y.everything(), had);
   assert.deepEqual((await drained(y)).left, []);

@@ -80,11 +80,14 @@ Deno.test("adopt keeps what was archived after a snapshot, until restore --all h
   assert.deepEqual(await y.restore(), ["differs changed"]);
   await y.run();
   await reclaimAll(y);
-  assert.deepEqual([await y.texts(), await reasons(y)], [{
-    ...all,
-    ...textsOf("changed"),
-    ...aside,
-  }, []]);
+  assert.deepEqual(
+    [await y.texts(), await reasons(y)],
+    [{
+      ...all,
+      ...textsOf("changed"),
+      ...aside,
+    }, []],
+  );
 });
 
 Deno.test("restore --all --at goes back for good, and a restore before adopt counts", async () => {
@@ -517,9 +520,10 @@ Deno.test("status is critical once verify has found an offline file that it cann
   await y.run();
   y.disk.get(ino).blocks.set(0, null);
   assert.deepEqual(await reasons(y), []);
-  assert.deepEqual([await verified(y), await reasons(y)], [["f damaged"], [
-    "offline_without_copy",
-  ]]);
+  assert.deepEqual(
+    [await verified(y), await reasons(y)],
+    [["f damaged"], ["offline_without_copy"]],
+  );
 });
 
 Deno.test("an offline file that fsck has made anew is not called whole, and keeps its contents", async () => {

@@ -127,10 +127,11 @@ Deno.test("a lost head is copied from another target, and all points restore fro
     await y.days(KEEP + 1);
     await y.pack("z");
     await y.days(KEEP + 1);
-    assert.deepEqual([y.has(pack), y.keys("catalog/").length], [
-      false,
-      y.keys("catalog/", "b").length,
-    ], what);
+    assert.deepEqual(
+      [y.has(pack), y.keys("catalog/").length],
+      [false, y.keys("catalog/", "b").length],
+      what,
+    );
     assert.equal(await namesAt(y, [y.now], "a"), "3z");
   }
 });
@@ -213,10 +214,11 @@ Deno.test("repairing and giving up go on after a crash at any store", async () =
       y.disk.crash();
       await giveUp(y);
       await y.reclaim();
-      assert.deepEqual([y.has(pack), await namesAt(y, times, "a")], [
-        false,
-        names.length > 1 ? "0123" : GAP,
-      ], `store ${nth}`);
+      assert.deepEqual(
+        [y.has(pack), await namesAt(y, times, "a")],
+        [false, names.length > 1 ? "0123" : GAP],
+        `store ${nth}`,
+      );
     }
   }
 });

@@ -30,12 +30,10 @@ Deno.test("copies are read when they are due, at the rate; a bad one is found, t
   assert.equal((await scrub(y)).reads.length, 4);
   assert.equal(y.now - began, 4 * y.places.a.objects.get(key)!.length);
   const { media, endangered } = await archiveStatus(await y.open());
-  assert.deepEqual(media.map((m) => [m.target, m.packs, m.badPacks, m.allReadSince >= began]), [[
-    "a",
-    2,
-    1,
-    true,
-  ], ["b", 2, 0, true]]);
+  assert.deepEqual(media.map((m) => [m.target, m.packs, m.badPacks, m.allReadSince >= began]), [
+    ["a", 2, 1, true],
+    ["b", 2, 0, true],
+  ]);
   assert.deepEqual(endangered, {
     files: 1,
     isPartial: false,
@@ -51,10 +49,10 @@ Deno.test("a copy that was marked bad is read again; a target that is away makes
   const y = await Yard.begin();
   await y.pack("x");
   for (
-    const [fault, alert] of [["away", /cannot verify a: .*away/], [
-      "misreads",
-      /label|no good copy/,
-    ]] as const
+    const [fault, alert] of [
+      ["away", /cannot verify a: .*away/],
+      ["misreads", /label|no good copy/],
+    ] as const
   ) {
     y.now += 90 * DAY_MS;
     y.places.a.fault = fault;
@@ -86,10 +84,10 @@ Deno.test("all packs of a cartridge are read together, as they were written", as
   y.now += 35 * DAY_MS;
   assert.deepEqual((await scrub(y, onTape)).reads, [0, 2, 4].map((i) => `a: read ${keys[i]}`));
   const status = await archiveStatus(onTape(await y.open()));
-  assert.deepEqual(status.media.map((m) => [m.barcode, y.now - m.allReadSince < DAY_MS]), [[
-    "T0",
-    true,
-  ], ["T1", false]]);
+  assert.deepEqual(status.media.map((m) => [m.barcode, y.now - m.allReadSince < DAY_MS]), [
+    ["T0", true],
+    ["T1", false],
+  ]);
 });
 
 Deno.test("one pack that cannot be read holds up no other, and no backlog the catalog", async () => {

@@ -74,10 +74,10 @@ Deno.test("an unread cartridge stops reclaiming and is told by a restore; one th
   ) {
     await run(site, async (archive) => {
       await verifyDue(agentOf(adapt(archive)));
-      assert.deepEqual([archive.monitor.done.verified.files, archive.monitor.alerts.size], [
-        reads,
-        0,
-      ]);
+      assert.deepEqual(
+        [archive.monitor.done.verified.files, archive.monitor.alerts.size],
+        [reads, 0],
+      );
     });
   }
   site.disk = site.newDisk();

@@ -87,10 +87,10 @@ Deno.test("tape: reclaiming loads nothing, and the cartridge that it empties is 
   await site.admin((admin) => admin.rebuild([]));
   assert.deepEqual(await site.restoreAll(), []);
   await site.stage();
-  assert.deepEqual([site.contents().get("kept"), site.contents().has("empty11")], [
-    kept.data,
-    true,
-  ]);
+  assert.deepEqual(
+    [site.contents().get("kept"), site.contents().has("empty11")],
+    [kept.data, true],
+  );
   assert.equal((await Array.fromAsync(site.target().list("manifests/"))).length, 1);
 });
 

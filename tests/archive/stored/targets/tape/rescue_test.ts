@@ -441,10 +441,10 @@ Deno.test("tape: a library may report six characters of the barcodes, or eight, 
     await assertReads(target, "packs/a", PACK);
     library.all[0].capacity = 0;
     await target.store("packs/d", sourceOf(SMALL));
-    assert.deepEqual([await target.mediumOf("packs/a"), await target.mediumOf("packs/d")], [
-      first,
-      second,
-    ]);
+    assert.deepEqual(
+      [await target.mediumOf("packs/a"), await target.mediumOf("packs/d")],
+      [first, second],
+    );
     assert.match(await site.states(), new RegExp(`^${first} full, ${second} open, \\w+ empty$`));
     assert.match(await site.admin((admin) => admin.export([first])), /^done/);
     assert.match(await site.admin((admin) => admin.import([])), /^done/);

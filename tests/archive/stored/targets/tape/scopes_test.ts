@@ -127,11 +127,10 @@ Deno.test("tape: a dead drive gives up its cartridge, and is tried again after a
   assert.deepEqual([await store("packs/c"), holder.cartridge], ["A02", null]);
   site.now += HOUR;
   library.get("A02").capacity = 0;
-  assert.deepEqual([await store("packs/d"), holder.cartridge, alerts()], [
-    "A03",
-    library.get("A03"),
-    "",
-  ]);
+  assert.deepEqual(
+    [await store("packs/d"), holder.cartridge, alerts()],
+    ["A03", library.get("A03"), ""],
+  );
 });
 
 Deno.test("tape: a cartridge that is stuck, doubled or does not load is passed over", async () => {
@@ -311,13 +310,16 @@ Deno.test("tape: the sense of drives and changers tells whose fault a failure is
   });
   const ofDrive = (key: number, code: number) =>
     failureOf("d", "read", { ...parseSense(descriptor), key, code }).scope;
-  assert.deepEqual([
-    ofDrive(3, 0x1100),
-    ofDrive(4, 0x4400),
-    ofDrive(4, 0x5300),
-    ofDrive(6, 0x2900),
-    ofDrive(7, 0x300c),
-  ], ["medium", "drive", "medium", "moment", "medium"]);
+  assert.deepEqual(
+    [
+      ofDrive(3, 0x1100),
+      ofDrive(4, 0x4400),
+      ofDrive(4, 0x5300),
+      ofDrive(6, 0x2900),
+      ofDrive(7, 0x300c),
+    ],
+    ["medium", "drive", "medium", "moment", "medium"],
+  );
   const ofMove = (code: string, qualifier: string) => {
     const failure = failureOfMtx(
       ["load", "1", "0"],

@@ -161,10 +161,10 @@ Deno.test("tape: a reset during a read is no damage, and a medium error is", asy
     target.drain("A01", { dryRun: false }),
     /damaged packs stay: 1, such as packs.a/,
   );
-  assert.deepEqual([await target.mediumOf("packs/a"), await target.mediumOf("packs/b")], [
-    "A01",
-    "A02",
-  ]);
+  assert.deepEqual(
+    [await target.mediumOf("packs/a"), await target.mediumOf("packs/b")],
+    ["A01", "A02"],
+  );
 });
 
 Deno.test("tape: a drive that cannot write closes one cartridge, not all", async () => {
