@@ -128,7 +128,7 @@ class DataCalls:
             self.store(self.mapping(file, node, slots, must_write=True), slots)
         elif way == "punch":
             to = self.destination(file, node)
-            with self.journal.call(f"punch by {to}", file.number, node, slots, writes=ZEROS):
+            with self.journal.call(f"punch by {to}", file.number, node, slots, writes=ZEROS, is_punch=True):
                 fallocate(to.fd, PUNCH_HOLE, slots.start * SLOT, len(slots) * SLOT)
         else:
             self.write_by(way, self.destination(file, node), slots)

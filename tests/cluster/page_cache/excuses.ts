@@ -26,6 +26,12 @@ export const EXCUSES: Record<string, { page: string; quote: string }> = {
     page: "docs/filesystem/installing.md",
     quote: "without `/proc/PID/syscall`",
   },
+  // A read finds a write that was made during a punch, although a later store during that punch
+  // had replaced the write. The count is that of those reads.
+  "store during a punch": {
+    page: "docs/limits.md",
+    quote: "into the hole through a mapping during the call can therefore be lost",
+  },
   // The descriptor was opened after a release, and before a write had brought the file back.
   "offline file not mapped": {
     page: "docs/filesystem/installing.md",

@@ -27,6 +27,7 @@ class Call:
     holds = None
     # True if the call writes by changing a mapping.
     is_store = False
+    is_punch = False
     # For a read into a mapping that the manual allows to be lost: the name of that excuse.
     may_be_lost = None
     # For a call that a worker makes only because of a limit: the name of that excuse.

@@ -12,6 +12,7 @@ from history import OWN_WORDS, ZEROS, describe_word
 from plan import PAGE_SLOTS
 
 HISTORY_LINES = 120
+STORE_DURING_PUNCH = "store during a punch"
 
 
 def overlap(a, b):
@@ -36,7 +37,7 @@ class Oracle:
         self.calls, self.is_before_6_6 = sorted(calls, key=lambda c: c.begin), is_before_6_6
         self.origin = self.calls[0].begin
         self.excused = collections.Counter(c.excuse for c in calls if c.excuse)
-        self.losses = sorted({c.may_be_lost for c in calls} - {None})
+        self.losses = sorted({c.may_be_lost for c in calls} - {None}) + [STORE_DURING_PUNCH]
         self.writes = collections.defaultdict(list)
         for call in self.calls:
             if call.writes:
@@ -53,11 +54,22 @@ class Oracle:
             end = self.end_of(write, slot)
             if write.begin > reader.end or (hidden_before and end < hidden_before):
                 continue
-            if hidden_before is None and end < reader.begin and write.may_be_lost not in losses:
-                hidden_before = write.begin
+            if end < reader.begin and write.may_be_lost not in losses:
+                hidden_before = max(hidden_before or 0, self.hides_before(write, slot, losses))
             yield write
         if hidden_before is None:
             yield None
+
+    def hides_before(self, write, slot, losses):
+        """Returns the time before which another write must have ended, for `write` to replace it.
+
+        A punch can discard a store that its node makes meanwhile. That never brings back data that
+        is older than the punch.
+        """
+        if not (write.is_store and STORE_DURING_PUNCH in losses):
+            return write.begin
+        punches = [w for w in self.writes[write.file, slot] if w.is_punch and w.node == write.node]
+        return min([write.begin] + [p.begin for p in punches if p.end > write.begin])
 
     def allowed(self, file, slot, reader, losses):
         """Returns the words that `reader` may find, following each copy back to its source."""
