@@ -293,6 +293,8 @@ export interface SourceListing extends AsyncDisposable {
    * if the source is mounted again and its inode numbers change.
    */
   traitsOf(location: SourceLocation, path: string): string;
+  /** For a stream: the entry at `path`, if it is known before `entries` reaches it. */
+  entryAhead?(path: string): Pick<SourceEntry, "mode" | "uid" | "gid" | "xattrs"> | null;
   entries(selection?: Selection): AsyncIterable<ListingItem>;
   /**
    * Call this after the last entry. A `tree` lacks this method. A tree can change while it is

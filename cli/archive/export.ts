@@ -12,6 +12,7 @@ import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "../../archive/host/env.ts";
+import { lineAbove, lineAboveVolume } from "../../archive/host/lines.ts";
 import { realPathsOf } from "../../archive/host/places.ts";
 import { LABELS } from "../../archive/stored/catalog/documents.ts";
 import { temporarySpool } from "./export_spool.ts";
@@ -128,6 +129,10 @@ export async function exportTo(
     from,
     thaw,
     checksums: sums?.write,
+    above: options.to === undefined ? undefined : {
+      source: await lineAboveVolume(config.mount),
+      destination: await lineAbove(realPathOfNew(resolve(options.to))),
+    },
     to: dryRun ? null : tar?.write ?? options.to!,
   };
   const result = await exportPaths(env, request, ({ kind, path, message }) => {

@@ -5,15 +5,19 @@ import { unescape } from "node:querystring";
 import type { SourceListing } from "../../archive/base/import_source.ts";
 import { forgetImports, importTree } from "../../archive/transfer/import/import.ts";
 import type { ImportCounts, ImportEvent } from "../../archive/transfer/import/context.ts";
+import type { Surroundings } from "../../archive/stored/state/exposure.ts";
 import { parseBytes } from "../../archive/base/policy/units.ts";
+import { SOURCE_CALLS } from "../../archive/stored/sources/calls.ts";
 import { listLocal, listPipe } from "../../archive/stored/sources/open.ts";
 import type { IdLookup } from "../../archive/stored/sources/tar_entries.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { Imports } from "../../archive/stored/state/imports.ts";
 import { identityOf } from "../../archive/host/compare/identity.ts";
+import { lineAbove } from "../../archive/host/lines.ts";
 import { EINVAL } from "../../format/errno.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { Descriptor } from "../../fs/live/descriptor.ts";
 import { openFile } from "../../fs/live/file.ts";
 import { jsonText } from "../../format/text.ts";
 import { openMountedVolume } from "../../fs/live/mounted_volume.ts";
@@ -160,6 +164,14 @@ async function refuseOwnView(source: string, destination: string): Promise<void>
   if (isSame) throw new FsError(EINVAL, `${source}: it shows ${destination} of this very volume`);
 }
 
+const surroundingsOf = async (source: string, mount: string): Promise<Surroundings> => ({
+  source: await lineAbove(
+    source,
+    async (path, flags) => new Descriptor(await SOURCE_CALLS.openToList(path, flags)),
+  ),
+  destination: await lineAbove(realPath(mount)),
+});
+
 export async function importSources(
   report: Report,
   paths: readonly string[],
@@ -175,7 +187,9 @@ export async function importSources(
   const lists = options.checksums?.map((path) => listAt("--checksums", path, realPath(path))) ?? [];
   report.showProgress();
   const listing = held.use(await listingOf(env, sources, to, options));
-  if (listing.kind === "tree" && !isUrl(sources[0])) await refuseOwnView(sources[0], given);
+  const isDirectory = listing.kind === "tree" && !isUrl(sources[0]);
+  if (isDirectory) await refuseOwnView(sources[0], given);
+  const above = isDirectory ? await surroundingsOf(listing.name, env.config.mount) : undefined;
   const tell = (event: ImportEvent) => {
     const { kind, message } = event, path = event.path === null ? null : shownPath(env, event.path);
     const lines = kind in VERBS ? [`would ${VERBS[kind]} ${path}`] : [];
@@ -193,7 +207,7 @@ export async function importSources(
     : env.volume;
   const counts = await importTree(
     { ...archive, volume },
-    { ...request, umask: Deno.umask() },
+    { ...request, above, umask: Deno.umask() },
     tell,
   );
   report.result({ kind: "summary", ...counts }, summaryOf(counts, dryRun));

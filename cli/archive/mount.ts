@@ -21,6 +21,7 @@ import {
   configOfPast,
   followConfig,
   requireApart,
+  requireAsPrivate,
 } from "../../archive/host/daemons/past_config.ts";
 
 interface MountOptions extends Omit<PastOptions, "refreshMs" | "allowances"> {
@@ -39,6 +40,7 @@ export async function mountPast(configPath: string, directory: string, options: 
   checkMountable(directory);
   const real = realPath(directory);
   await requireApart(config, real);
+  await requireAsPrivate(config, real);
   const env = openTargets(config, monitor);
   const visit = visitsTo(config.mount, () => tree.archiveId);
   const allowances = new Allowances({ ...env, visit });

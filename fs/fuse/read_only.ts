@@ -5,6 +5,7 @@
  * Invariants:
  * - Nothing is kept for a node, so FORGET has nothing to do, and memory does not grow with the
  *   kernel's caches.
+ * - The kernel caches no name of a directory that has a guard, since it shares its cache among users.
  * - A caller that is being killed gets its answer at once if it waits to open, read or seek in a
  *   file, or to read a listing. LOOKUP, OPENDIR and READLINK run to their end.
  */
@@ -12,7 +13,7 @@
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { setI64, setU64 } from "../../format/bytes.ts";
 import { SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, ENODATA, ENOENT, ENXIO } from "../../format/errno.ts";
+import { EACCES, EINVAL, ENODATA, ENOENT, ENXIO } from "../../format/errno.ts";
 import { Inode } from "../../format/items.ts";
 import { decodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
@@ -29,8 +30,8 @@ import { TreeListing } from "./tree_listing.ts";
 
 /** How long the kernel may cache a name in the root directory. */
 const ROOT_NAME_SEC = 1,
-  /** How long the kernel may cache a name in any other directory. */
-  NAME_SEC = 86_400;
+  /** The same for any other directory. A new guard takes effect within this time. */
+  NAME_SEC = 60;
 /** How often we check whether an interrupted caller is being killed. */
 const LOOK_MS = 200;
 const SEEK_DATA = 3, SEEK_HOLE = 4;
@@ -65,6 +66,12 @@ function inodeOf(from: NodeAttributes): Inode {
   putTime(Inode.CTIME, from.ctime);
   putTime(Inode.CRTIME, from.crtime);
   return inode;
+}
+
+/** Returns a thread's supplementary groups, which a request does not carry. None if it is hidden. */
+async function groupsOf(pid: number): Promise<number[]> {
+  const status = await Deno.readTextFile(`/proc/${pid}/status`).catch(() => "");
+  return /^Groups:(.*)/m.exec(status)?.[1].match(/\d+/g)?.map(Number) ?? [];
 }
 
 class Handlers {
@@ -117,20 +124,37 @@ class Handlers {
 
   #addDirectories(): void {
     const { table, tree } = this;
-    table[abi.LOOKUP] = (req) => {
-      const found = tree.lookup(req.node, textOfBytes(req.name(0)));
+    const lookup = (req: FuseRequest, name: string) => {
+      const found = tree.lookup(req.node, name);
       const answer = (child: NodeAttributes | null) =>
-        child === null ? -ENOENT : this.#putEntry(req, 0, child);
+        child === null ? -ENOENT : this.#putEntry(req, 0, child, this.#nameSecIn(req.node));
       return found instanceof Promise ? found.then(answer) : answer(found);
     };
+    table[abi.LOOKUP] = (req) => {
+      const name = textOfBytes(req.name(0));
+      if (req.uid === 0) return lookup(req, name);
+      return this.#admits(req, "search").then((may) => may ? lookup(req, name) : -EACCES);
+    };
     table[abi.OPENDIR] = async (req) =>
-      this.#putOpen(req, this.#listings, new TreeListing(await tree.list(req.node)), 0);
+      req.uid === 0 || await this.#admits(req, "list")
+        ? this.#putOpen(req, this.#listings, new TreeListing(await tree.list(req.node)), 0)
+        : -EACCES;
     table[abi.READDIR] = table[abi.READDIRPLUS] = (req) =>
       this.#putListing(req, this.#listings.get(req.u64(0))!, req.position(8), req.u32(16));
     table[abi.RELEASEDIR] = (req) => {
       this.#listings.delete(req.u64(0));
       return 0;
     };
+  }
+
+  async #admits({ node, uid, gid, pid }: FuseRequest, wanted: "search" | "list"): Promise<boolean> {
+    await this.tree.refresh();
+    const guard = this.tree.guardOf(node);
+    return guard === null || guard({ uid, gids: [gid, ...await groupsOf(pid)] }, wanted);
+  }
+
+  #nameSecIn(dir: number): number {
+    return dir === abi.ROOT_NODE ? ROOT_NAME_SEC : this.tree.guardOf(dir) === null ? NAME_SEC : 0;
   }
 
   #addFiles(): void {
@@ -166,10 +190,15 @@ class Handlers {
     return abi.putOpen(req.out.view, 0, handle, flags);
   }
 
-  #putEntry({ out: { view }, node: dir }: FuseRequest, at: number, child: NodeAttributes): number {
+  #putEntry(
+    { out: { view } }: FuseRequest,
+    at: number,
+    child: NodeAttributes,
+    nameSec: number,
+  ): number {
     const length = abi.putEntry(view, at, child.node, inodeOf(child));
     setU64(view, at + 8, this.#generation);
-    setU64(view, at + 16, dir === abi.ROOT_NODE ? ROOT_NAME_SEC : NAME_SEC);
+    setU64(view, at + 16, nameSec);
     return length;
   }
 
@@ -180,12 +209,12 @@ class Handlers {
         .then(() => this.#putListing(req, listing, position, size));
     }
     const { view, bytes } = req.out, room = Math.min(size, OUT_BYTES);
-    const lead = abi.direntLead(req.opcode);
+    const lead = abi.direntLead(req.opcode), nameSec = this.#nameSecIn(req.node);
     let at = 0;
     for (const { name: text, node, mode, attributes } of entries) {
       const name = bytesOfText(text), type = (mode & S_IFMT) >> 12;
       if (at + lead + abi.align8(abi.DIRENT + name.length) > room) break;
-      if (lead > 0 && attributes !== undefined) this.#putEntry(req, at, attributes);
+      if (lead > 0 && attributes !== undefined) this.#putEntry(req, at, attributes, nameSec);
       else bytes.fill(0, at, at + lead);
       at += lead;
       at += abi.putDirent(view, bytes, at, node, ++position, type, name, 0, name.length);

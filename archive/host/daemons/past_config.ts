@@ -15,9 +15,11 @@ import type { PastTree } from "../../transfer/past/past_tree.ts";
 import { type Config, parseConfig } from "../../base/policy/config.ts";
 import { limitsStaging } from "../../base/policy/policy.ts";
 import { isWithin } from "../../transfer/history/paths.ts";
+import { exposureOf, rightsText } from "../../stored/state/exposure.ts";
 import { findSources } from "../../stored/state/sources.ts";
 import { ConfigWatch } from "./config_watch.ts";
 import type { HostEnv } from "../env.ts";
+import { lineAbove, lineAboveVolume } from "../lines.ts";
 import { realPathsOf } from "../places.ts";
 import { startLauncher } from "../../stored/targets/launcher.ts";
 import { withUsers } from "../users.ts";
@@ -65,6 +67,19 @@ export async function requireApart({ mount, spool, index, targets }: Config, poi
       throw new FsError(EINVAL, `mount point ${point}: it would cover ${what}`);
     }
   }
+}
+
+/** Throws if users who cannot reach the volume could reach a mount at `point`, a real path. */
+export async function requireAsPrivate({ mount }: Config, point: string): Promise<void> {
+  // Both lines end with a directory that is open to all, so only passing the others counts.
+  const top = { mode: 0o755, uid: 0, gid: 0, acl: "" };
+  const barrier = exposureOf(
+    [...await lineAboveVolume(mount), top],
+    [...await lineAbove(point), top],
+  );
+  if (barrier === null) return;
+  const why = `a directory above ${mount} keeps users out (${rightsText(barrier)})`;
+  throw new FsError(EINVAL, `mount point ${point}: ${why}: choose one below a directory like that`);
 }
 
 async function hasPacks(target: Target): Promise<boolean> {

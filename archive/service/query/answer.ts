@@ -21,6 +21,7 @@ import { consultPast } from "./past_index.ts";
 import { resolvePaths } from "./paths.ts";
 import type { Question, Send } from "./question.ts";
 import { tellSafety } from "./safety.ts";
+import { Today } from "./today.ts";
 import { du } from "./usage.ts";
 import { TreeView } from "./walk.ts";
 
@@ -54,10 +55,10 @@ async function ofPast(
 ) {
   const matcher = new Matcher(archive, viewer, question.filter, send);
   using consulted = await consultPast(archive, viewer);
-  const { history } = consulted.inventory;
+  const { history } = consulted.inventory, today = new Today(archive, history, viewer);
   const asOf = question.kind === "at"
-    ? await findAt(history, viewer, question, matcher)
-    : await findDeleted(history, viewer, question, matcher);
+    ? await findAt(history, viewer, today, question, matcher)
+    : await findDeleted(history, viewer, today, question, matcher);
   await matcher.flush();
   if (consulted.result.isWhole) return asOf;
   throw new FsError(EIO, "the answer may lack files: a target or a restore point cannot be read");

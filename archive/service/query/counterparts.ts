@@ -28,7 +28,8 @@ import { requireOwned } from "../../stored/state/ownership.ts";
 import type { PackRecord } from "../../stored/state/pack_records.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import type { PieceWithRanges } from "../../transfer/read/original.ts";
-import { resolveLines, rightsOf } from "./paths.ts";
+import { resolveLines } from "./paths.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import { RecordedNames } from "./recorded_names.ts";
 import { mayList, mayRead, pathError, type Viewer } from "./access.ts";
 

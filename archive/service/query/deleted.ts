@@ -4,7 +4,7 @@
  *
  * Invariant: the answer depends only on what the user could have seen at the time of each event. If
  * she had lost access to a directory, a later new file or new name in that directory does not
- * change her answer.
+ * change her answer. A directory that is closed to her today adds nothing to it (today.ts).
  */
 
 import { ROOT_INO } from "../../../format/constants.ts";
@@ -19,6 +19,7 @@ import type { InodeFacts } from "../../stored/tree/entry.ts";
 import { mayList, maySearch, type Viewer } from "./access.ts";
 import type { Matcher } from "./matcher.ts";
 import { factsOf } from "./past.ts";
+import type { Today } from "./today.ts";
 
 /**
  * The most results that `PastDirectories` caches. Most deleted files share their directory with
@@ -45,6 +46,10 @@ export interface Deleted {
   readonly last: Point;
   /** The time of the first restore point that lacks this name of the file. */
   readonly time: number;
+  /** The directory that held the name at `last`. */
+  readonly parent: number;
+  /** Returns the directories whose listings lead from the query's path to the name. */
+  listed(): number[];
 }
 
 /**
@@ -165,6 +170,15 @@ class PastDirectories {
     });
   }
 
+  /** Returns the directory and its ancestors up to the start. It must have a `pathOf`. */
+  upToStart(point: Point, dir: number): number[] {
+    return this.#remembered(
+      `up ${point.nr} ${dir}`,
+      () =>
+        this.#upFrom(point, dir)!.slice(0, this.#depthOf(point, dir)! + 1).map(({ ino }) => ino),
+    );
+  }
+
   /**
    * Returns how many levels below the start the directory was. Null if it was not below the start,
    * or the user could not list it.
@@ -248,7 +262,8 @@ export function* deletedBelow(
       if (dir === null || !directories.couldSeeEnd(last, next, parent)) continue;
       const below = isStart ? "" : join(dir, name);
       if (!directories.wasTaken(last, link, join(path, below))) {
-        yield { below, facts, last, time: next.time };
+        const listed = () => isStart ? [] : directories.upToStart(last, parent);
+        yield { below, facts, last, time: next.time, parent, listed };
       }
     }
   }
@@ -258,12 +273,17 @@ export function* deletedBelow(
 export async function findDeleted(
   history: History,
   viewer: Viewer,
+  today: Today,
   question: { path: string; since: number },
   matcher: Matcher,
 ): Promise<number> {
   const passes = (name: string, facts: InodeFacts) => matcher.passes(name, facts);
-  for (const { below, facts, time } of deletedBelow(history, viewer, question, passes)) {
-    await matcher.add(below, facts, time);
+  const isShown = async ({ last, parent, listed }: Deleted) => {
+    for (const dir of listed()) if (!await today.admits(last, dir, "list")) return false;
+    return await today.admits(last, parent, "search");
+  };
+  for (const one of deletedBelow(history, viewer, question, passes)) {
+    if (viewer.uid === 0 || await isShown(one)) await matcher.add(one.below, one.facts, one.time);
   }
   return history.points.newest!.time;
 }

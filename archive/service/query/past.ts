@@ -1,6 +1,6 @@
 /**
  * Implements `find --at`, which searches a restore point by using the catalog's index. A user sees
- * only what the directories' permissions at that time allowed her to see.
+ * only what the directories' permissions at that time allowed her to see, and still allow (today.ts).
  */
 
 import { ROOT_INO } from "../../../format/constants.ts";
@@ -12,16 +12,12 @@ import type { History, Point } from "../../transfer/history/history.ts";
 import { join, nameOf, namesOf } from "../../transfer/history/paths.ts";
 import { isInHome } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import { aclText } from "../../stored/state/rights.ts";
 import { newestStamp } from "../../stored/state/stamp.ts";
-import {
-  aclText,
-  bounded,
-  boundedTime,
-  type InodeFacts,
-  packsText,
-} from "../../stored/tree/entry.ts";
+import { bounded, boundedTime, type InodeFacts, packsText } from "../../stored/tree/entry.ts";
 import { mayList, maySearch, pathError, type Viewer } from "./access.ts";
 import type { Matcher } from "./matcher.ts";
+import type { Today } from "./today.ts";
 import { descend } from "./walk.ts";
 
 /**
@@ -42,37 +38,49 @@ export function factsOf(record: InodeRecord): InodeFacts {
 }
 
 /**
- * Looks a path up in a restore point, with the permissions of that time. Also fails if the path
+ * Looks a path up in a restore point, with the permissions of that time and of today. Also fails if the path
  * names a directory that the user could not list.
  */
-function recordOfPath(history: History, viewer: Viewer, point: Point, path: string): InodeRecord {
+async function recordOfPath(
+  history: History,
+  viewer: Viewer,
+  today: Today,
+  point: Point,
+  path: string,
+): Promise<InodeRecord> {
   let record = history.recordAt(point, ROOT_INO), at = "";
   for (const name of namesOf(path)) {
     if (record === null) break;
-    if (!maySearch(viewer, factsOf(record))) throw pathError(EACCES);
+    const isClosed = isDirectory(record) && !await today.admits(point, record.ino, "search");
+    if (isClosed || !maySearch(viewer, factsOf(record))) throw pathError(EACCES);
     const found = history.recordOfPath(point, at = join(at, name));
     record = found?.isFormer === false ? found.record : null;
   }
   if (record === null) throw new FsError(ENOENT, "it is not in the restore point of that time");
-  if (isDirectory(record) && !mayList(viewer, factsOf(record))) throw pathError(EACCES);
-  return record;
+  if (!isDirectory(record)) return record;
+  if (mayList(viewer, factsOf(record)) && await today.admits(point, record.ino, "list")) {
+    return record;
+  }
+  throw pathError(EACCES);
 }
 
 /** Searches the last complete restore point up to the time `at`, and returns that point's time. */
 export async function findAt(
   history: History,
   viewer: Viewer,
+  today: Today,
   { path, at }: { path: string; at: number },
   matcher: Matcher,
 ): Promise<number> {
   const point = history.points.from().filter(({ time, partial }) => time <= at && !partial)
     .reduce<Point | null>((a, b) => a === null || b.time >= a.time ? b : a, null);
   if (point === null) throw new FsError(ENOENT, "no restore point is as old as that");
-  const start = recordOfPath(history, viewer, point, path);
+  const start = await recordOfPath(history, viewer, today, point, path);
   await descend<[string, InodeRecord]>(["", start], async ([below, record]) => {
     const facts = factsOf(record);
     if (matcher.passes(nameOf(below || path), facts)) await matcher.add(below, facts);
     if (!isDirectory(record) || !mayList(viewer, facts)) return [];
+    if (!await today.admits(point, record.ino, "list")) return [];
     return history.children(point, record.ino)
       .filter(([name, child]) => !isUnfinished(child) && !isInHome(join(join(path, below), name)))
       .map(([name, child]) => [join(below, name), child]);

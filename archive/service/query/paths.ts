@@ -11,18 +11,13 @@ import { EACCES, ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR } from "../../../format/er
 import { bytesOfText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
-import { ACCESS_ACL } from "../../stored/catalog/record.ts";
 import { maySearch, pathError, type Viewer } from "./access.ts";
-import { aclText, type Rights } from "../../stored/tree/entry.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { describeOne, isDirectory } from "../../stored/state/inodes.ts";
 
 export const MOST_PATH_BYTES = 4096;
 const MOST_NAME_BYTES = 255, MOST_LINKS = 40;
-
-export const rightsOf = (info: InodeInfo): Rights => (
-  { ...info, acl: aclText(info.xattrs.get(ACCESS_ACL) ?? "") }
-);
 
 interface GivenPath {
   /** Relative to the volume's root. */

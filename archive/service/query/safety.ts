@@ -10,7 +10,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { Coverage } from "../../stored/state/pins.ts";
 import { mayList, mayRead, maySearch, type Viewer } from "./access.ts";
 import type { Send } from "./question.ts";
-import { rightsOf } from "./paths.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 
 const BATCH = 1024;
 

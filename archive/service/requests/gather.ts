@@ -17,7 +17,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import { type RequestDemand, spaceToHold } from "./limits.ts";
 import { NewList } from "./list.ts";
-import { rightsOf } from "../query/paths.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import { PackPositions } from "../../transfer/stage/by_position.ts";
 import { smallPieceOf } from "../../transfer/stage/run.ts";

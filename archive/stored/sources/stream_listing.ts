@@ -114,6 +114,10 @@ export class StreamListing extends NamedListing implements SourceListing {
     return Promise.resolve(this.#named("names", path)?.location ?? null);
   }
 
+  entryAhead(path: string): SourceEntry | null {
+    return this.#named("names", path);
+  }
+
   traitsOf(_: SourceLocation, path: string): string {
     return traitsOfMember(this.#named("names", path));
   }

@@ -1,23 +1,13 @@
 /** Defines the entry that the tree index stores for each name, and derives entries from inodes. */
 
 import { ROOT_INO, SM_SIZE } from "../../../format/constants.ts";
-import { bytesOfText } from "../../../format/text.ts";
 import type { InodeInfo, MeasuredInode, Time } from "../../../fs/live/volume.ts";
 import { escaped } from "../../base/tables.ts";
 import { ACCESS_ACL } from "../catalog/record.ts";
 import { isDirectory, isFile, isUnlinked, millisecondsOf } from "../state/inodes.ts";
+import { aclText, type Rights } from "../state/rights.ts";
 import { stampForStaging, trustedStamp } from "../state/stamp.ts";
 import { holderOf, HOLDERS, type Space } from "./holders.ts";
-
-/** The fields that decide who may access an inode. */
-export interface Rights {
-  /** The mode, including the file type bits. */
-  readonly mode: number;
-  readonly uid: number;
-  readonly gid: number;
-  /** A directory's access ACL in hexadecimal. Empty for other inodes, or if there is no ACL. */
-  readonly acl: string;
-}
 
 /** The fields of an inode that queries can test. Times are milliseconds since 1970. */
 export interface InodeFacts extends Rights {
@@ -63,7 +53,6 @@ export const bounded = (n: number): number =>
   Math.max(-Number.MAX_SAFE_INTEGER, Math.min(n, Number.MAX_SAFE_INTEGER));
 
 export const boundedTime = (time: Time): number => bounded(millisecondsOf(time));
-export const aclText = (value = ""): string => bytesOfText(value).toHex();
 
 export const packsText = (pieces: readonly { pack: string }[] = []): string =>
   [...new Set(pieces.map(({ pack }) => pack))].join(" ");

@@ -10,7 +10,8 @@ import type { Database } from "../../base/database.ts";
 import { Table } from "../index/table.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import { isFile } from "../state/inodes.ts";
-import { isNameless, type Rights, type TreeEntry } from "./entry.ts";
+import type { Rights } from "../state/rights.ts";
+import { isNameless, type TreeEntry } from "./entry.ts";
 import { holdingsOf, speculativeOf } from "./holders.ts";
 
 /**

@@ -7,6 +7,7 @@
 import { EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
+import { exists } from "../../../fs/sys/paths.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { ACCESS_ACL, DEFAULT_ACL } from "../../stored/catalog/record.ts";
 import { isWithin, namesOf } from "../history/paths.ts";
@@ -32,12 +33,15 @@ export class Destination implements Disposable {
    * times.
    */
   readonly found: Stat;
+  /** Whether this export has created the root. */
+  readonly isNew: boolean;
   readonly staging: DirectoryHandle;
   #last: { path: string; handle: DirectoryHandle } | null = null;
 
   /** `mode` is used if the directory has to be created. */
   constructor(readonly path: string, mode: number) {
     using opening = new DisposableStack();
+    this.isNew = !exists(path);
     try {
       this.root = opening.use(DirectoryHandle.at(path, mode));
       const busy = new FsError(EBUSY, "another export is writing there");

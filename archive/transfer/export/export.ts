@@ -8,6 +8,7 @@ import { normalized } from "../history/paths.ts";
 import { JOINT } from "../restore_plan/plan.ts";
 import { planPaths } from "../restore_plan/plan_paths.ts";
 import type { RestoreRequest, TellRestoreEvent } from "../history/results.ts";
+import type { Surroundings } from "../../stored/state/exposure.ts";
 import { findSources } from "../../stored/state/sources.ts";
 import { Destination, UNFINISHED_MODE } from "./destination.ts";
 import { type ExportContext, filesOf } from "./context.ts";
@@ -23,6 +24,8 @@ export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "tha
   readonly paths: readonly string[];
   /** A directory, or the sink for a tar stream. Null in a dry run. */
   readonly to: string | ExportSink | null;
+  /** The source is the volume's mount point, and the destination is the directory `to`. */
+  readonly above?: Surroundings | undefined;
   /** Receives a list of checksums for `sha256sum -c`. */
   readonly checksums?: ExportSink | undefined;
 }
@@ -96,7 +99,7 @@ export async function exportPaths(
     (steps += more) % STEPS_PER_PAUSE < more ? env.clock.sleep(0) : undefined;
   const job = { env, plan, schedule, reader, outcomes, checksums, pause };
   try {
-    if (destination !== null) await new TreeWriter(job, destination).run();
+    if (destination !== null) await new TreeWriter(job, destination, request.above).run();
     else if (typeof to === "function") {
       using writer = new TarWriter(job, to);
       await writer.run();

@@ -32,16 +32,19 @@ import {
   O_CLOEXEC,
   O_NONBLOCK,
 } from "../../../fs/sys/libc.ts";
-import { isName } from "../../stored/catalog/record.ts";
+import { ACCESS_ACL, isName } from "../../stored/catalog/record.ts";
+import type { Rights } from "../../stored/state/rights.ts";
 
 const { AT_EMPTY_PATH, AT_REMOVEDIR, AT_SYMLINK_NOFOLLOW, O_DIRECTORY, O_NOFOLLOW } = linux;
 const RENAME_NOREPLACE = 1;
 const EMPTY = cString("");
+const XATTR_VALUE = new Uint8Array(65536);
 
 const { symbols: c } = Deno.dlopen("libc.so.6", {
   fchmod: { parameters: ["i32", "u32"], result: "i32" },
   fchmodat: { parameters: ["i32", "buffer", "u32", "i32"], result: "i32" },
   fchownat: { parameters: ["i32", "buffer", "u32", "u32", "i32"], result: "i32" },
+  fgetxattr: { parameters: ["i32", "buffer", "buffer", "u32"], result: "i32" },
   fremovexattr: { parameters: ["i32", "buffer"], result: "i32" },
   fsetxattr: { parameters: ["i32", "buffer", "buffer", "u32", "i32"], result: "i32" },
   ftruncate: { parameters: ["i32", "i64"], result: "i32" },
@@ -171,6 +174,13 @@ export class DirectoryHandle extends FileHandle {
     const bytes = new Uint8Array(STATX_BYTES), path = name === undefined ? EMPTY : nameBytes(name);
     const result = c.statx(this.fd, path, AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH, STATX_FIELDS, bytes);
     return checked(result, ENOENT) < 0 ? null : decodeStatx(bytes);
+  }
+
+  rights(): Rights {
+    const { mode, uid, gid } = this.stat()!;
+    const got = c.fgetxattr(this.fd, cString(ACCESS_ACL), XATTR_VALUE, XATTR_VALUE.length);
+    const length = Math.max(0, checked(got, ENODATA, EOPNOTSUPP));
+    return { mode, uid, gid, acl: XATTR_VALUE.subarray(0, length).toHex() };
   }
 
   /** Lists the directory. This works only if its names are UTF-8. */

@@ -8,7 +8,9 @@ import { S_IFBLK, S_IFCHR, S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT } from "../../../fo
 import { bytesOfText } from "../../../format/text.ts";
 import { ACCESS_ACL, DEFAULT_ACL, type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
 import * as tar from "../../stored/pack/tar.ts";
+import { isOpenToAll } from "../../stored/state/exposure.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import { portableXattrs } from "./outcomes.ts";
 
 const TYPES = new Map([
@@ -69,18 +71,24 @@ export function memberOf(path: string, record: InodeRecord): tar.TarMember {
 }
 
 /**
- * Returns the two tar headers that must precede the contents of a directory with a default ACL.
- * bsdtar drops that ACL if the directory already exists with its final mode. So the first header
- * creates the directory with the ACL. The second header makes GNU tar remove the ACL again, since
- * the files would otherwise inherit it.
+ * Returns the tar headers that must precede the contents of a directory. Its real header follows
+ * them.
+ *
+ * A private directory needs one, or it would be open to all while its files are unpacked.
+ *
+ * A directory with a default ACL needs two. bsdtar drops that ACL if the directory already exists
+ * with its final mode. So the first header creates the directory with the ACL. The second header
+ * makes GNU tar remove the ACL again, since the files would otherwise inherit it.
  */
 export function earlyMembersOf(path: string, record: InodeRecord): tar.TarMember[] {
-  // Skip a directory whose owner lacks some permission. bsdtar creates a missing directory with all
-  // of the owner's permissions, so its mode will differ from the final one anyway.
-  if (path === "" || (record.mode & 0o700) !== 0o700) return [];
-  const member = { ...memberOf(path, record), xattrs: [] };
-  const records = member.records!.filter(([key]) => key === ACL_KEYS.get(DEFAULT_ACL));
-  return records.length === 0 ? [] : [{ ...member, records }, { ...member, records: [] }];
+  const { records: all = [], ...own } = memberOf(path, record);
+  const records = all.filter(([key]) => key !== ACL_KEYS.get(DEFAULT_ACL));
+  // The owner must be able to unpack files into it.
+  const member = { ...own, mode: own.mode | 0o700, xattrs: [], records };
+  // If the owner lacks some permission, bsdtar sets the final mode and the default ACL anyway.
+  const needsTwo = path !== "" && member.mode === own.mode && records.length < all.length;
+  if (needsTwo) return [{ ...member, records: all }, member];
+  return isOpenToAll(rightsOf(record)) ? [] : [member];
 }
 
 /**

@@ -6,19 +6,30 @@
  * - A file gets its name only when all of its data is written and has matched its checksums.
  * - No existing file is replaced, so an export can be run again.
  * - A new directory is private until the export has finished writing below it.
+ * - No file goes into a directory that lets in more people than the archived one did.
  */
 
 import { createHash } from "node:crypto";
-import { EDQUOT, EEXIST, ENOSPC, EROFS } from "../../../format/errno.ts";
+import { EACCES, EDQUOT, EEXIST, ENOSPC, EROFS } from "../../../format/errno.ts";
 import { S_IFMT } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
 import { rethrowIfFatal, SpoolError } from "../../base/errors.ts";
 import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
 import { placerOf } from "../read/piece.ts";
-import { isWithin, join, nameOf, parentOf } from "../history/paths.ts";
+import { isWithin, join, nameOf, namesOf, parentOf } from "../history/paths.ts";
 import type { PlannedDirectory, PlannedFile } from "../restore_plan/plan.ts";
+import {
+  exposureOf,
+  exposureText,
+  isOpenToAll,
+  type Line,
+  narrowed,
+  rightsText,
+  type Surroundings,
+} from "../../stored/state/exposure.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
+import { type Rights, rightsOf } from "../../stored/state/rights.ts";
 import { type Destination, dropAcls, STAGING, UNFINISHED_MODE } from "./destination.ts";
 import { fieldsOf, setFields } from "./fields.ts";
 import type { FileHandle, Inode } from "./handles.ts";
@@ -34,6 +45,9 @@ import { RunWriter } from "./run_writer.ts";
 const WITHOUT_DATA = "0";
 const HASH_BYTES = 4 << 20;
 const OWNER_ALL = 0o700;
+const KEEPS_NO_MODES =
+  "this filesystem cannot keep it private, so nothing below it was exported: " +
+  "mount that with umask=077, or use --tar";
 
 /** Whether the mtimes match, allowing for filesystems that store only seconds or microseconds. */
 const hasMtime = ({ mtime }: Stat, { mtime: [sec, nsec] }: InodeRecord): boolean =>
@@ -43,8 +57,10 @@ const isSame = (stat: Stat, record: InodeRecord): boolean =>
   (stat.mode & S_IFMT) === (record.mode & S_IFMT) && hasMtime(stat, record) &&
   (!isFile(record) || stat.size === record.size);
 
-const isUnfinished = ({ mode, uid }: Stat, { uid: stagingUid }: Stat): boolean =>
-  (mode & 0o1777) === UNFINISHED_MODE && uid === stagingUid;
+const isUnfinished = (
+  { mode, uid }: Pick<Stat, "mode" | "uid">,
+  { uid: stagingUid }: Stat,
+): boolean => (mode & 0o1777) === UNFINISHED_MODE && uid === stagingUid;
 
 export class TreeWriter {
   /**
@@ -59,19 +75,29 @@ export class TreeWriter {
    * paths.
    */
   readonly #refused = new Set<string>();
+  /** The directories that would expose their files. Only they are reported, not each file. */
+  readonly #tooOpen = new Set<string>();
+  /** The record for the root, if it must be narrower than the archived one. */
+  #narrowedRoot: InodeRecord | undefined;
   #listed: { dir: string; names: Set<string> } | null = null;
   readonly #buffer = new Uint8Array(HASH_BYTES);
 
-  constructor(private readonly context: ExportContext, private readonly to: Destination) {
+  constructor(
+    private readonly context: ExportContext,
+    private readonly to: Destination,
+    private readonly above: Surroundings = { source: [], destination: [] },
+  ) {
     this.#stagingStat = to.staging.stat()!;
   }
 
   async run(): Promise<void> {
     const { context, to } = this, { plan, schedule } = context;
     let belowRoot = -1;
+    if (plan.typeAt("") !== null) this.#orEnd(() => this.#guardRoot(plan.directoryAt("")));
     for (const dir of plan.directories("parents first")) {
-      await this.#attempt([dir.path], () => this.#beginDirectory(dir));
       belowRoot++;
+      if (this.#isLeftOut(dir.path)) continue;
+      await this.#attempt([dir.path], () => this.#beginDirectory(dir));
     }
     this.#hasMadeAll = context.outcomes.counts.exported === belowRoot;
     for (const file of filesOf(context)) await this.#attempt(file.paths, () => this.#begin(file));
@@ -118,6 +144,10 @@ export class TreeWriter {
     const parent = this.#parentOf(path);
     if (parent.makeDirectory(name, UNFINISHED_MODE)) {
       dropAcls(to.directoryAt(path));
+      // Check a new directory too, since filesystems such as exFAT ignore the mode.
+      if (this.#wouldExpose(dir, true)) {
+        return this.#parentOf(path).remove(name, { isDirectory: true });
+      }
       outcomes.exportedDirectory();
       return plan.setDirectory(dir, null, true);
     }
@@ -126,8 +156,64 @@ export class TreeWriter {
       this.#refused.add(path);
       throw new FsError(EEXIST, "something else has its name");
     }
-    outcomes.present(1);
     this.#useExisting(dir, stat, parent.entry(name));
+    if (!this.#wouldExpose(dir, false)) outcomes.present(1);
+  }
+
+  /** Works like `exposureOf`, for the directory at `path`. */
+  #exposureAt(path: string, source: Line): Rights | null {
+    const { to } = this, { uid } = this.#stagingStat;
+    if (source.every(isOpenToAll)) return null;
+    const own = to.directoryAt(path).rights();
+    if (exposureOf(source, [own], uid) === null) return null;
+    const names = namesOf(path);
+    // Leave out the unfinished ancestors, since they will be opened.
+    const between = names.map((_, i) => to.directoryAt(names.slice(0, i).join("/")).rights())
+      .filter((dir) => !isUnfinished(dir, this.#stagingStat));
+    return exposureOf(source, [...this.above.destination, ...between, own], uid);
+  }
+
+  /** If the directory lets in too many people, reports that and leaves it out of the export. */
+  #wouldExpose(dir: PlannedDirectory, isNew: boolean): boolean {
+    const { path, item } = dir, { plan, outcomes } = this.context;
+    const barrier = item && this.#exposureAt(path, [rightsOf(item.record)]);
+    if (barrier === null) return false;
+    this.#tooOpen.add(path);
+    plan.setDirectory(dir, null, false);
+    const message = isNew ? KEEPS_NO_MODES : exposureText(barrier, "exported");
+    outcomes.tell({ kind: "differs", path, message });
+    return true;
+  }
+
+  #isLeftOut(path: string): boolean {
+    for (let dir = path; this.#tooOpen.size > 0 && (dir = parentOf(dir)) !== "";) {
+      if (this.#tooOpen.has(dir)) return true;
+    }
+    return false;
+  }
+
+  /**
+   * Closes the root as far as the volume's root and the directories above it were closed. Throws if
+   * the root is too open, and no export has created it.
+   */
+  #guardRoot({ item }: PlannedDirectory): void {
+    const { to, above, context: { plan, outcomes } } = this;
+    const source = [...above.source, ...plan.rootLine];
+    const tell = (text: string) => {
+      const why = "the volume's root or a directory above it kept these files private";
+      outcomes.tell({ kind: "note", path: "", message: `${why}, so it is closed too (${text})` });
+    };
+    if (to.isNew && item === null && this.#exposureAt("", source) !== null) {
+      to.root.setMode(OWNER_ALL);
+      tell(rightsText(to.root.rights()));
+    }
+    const barrier = this.#exposureAt("", source);
+    if (barrier !== null) {
+      throw new FsError(EACCES, to.isNew ? KEEPS_NO_MODES : exposureText(barrier, "exported"));
+    }
+    if (item === null || !isUnfinished(to.found, this.#stagingStat)) return;
+    this.#narrowedRoot = narrowed(item.record, source, above.destination);
+    if (this.#narrowedRoot !== item.record) tell(rightsText(rightsOf(this.#narrowedRoot)));
   }
 
   /**
@@ -149,7 +235,7 @@ export class TreeWriter {
       if (path !== "") outcomes.common("note", path, "its owner is not known: it stays private");
       return dir.setMode(OWNER_ALL);
     }
-    const { record } = item;
+    const record = path === "" && this.#narrowedRoot || item.record;
     if (!isUnfinished(dir.stat()!, this.#stagingStat)) {
       return dir.setTimes(timeOf(record.atime), timeOf(record.mtime));
     }
@@ -197,6 +283,7 @@ export class TreeWriter {
     const { outcomes, schedule } = this.context, { item } = planned;
     const free: string[] = [], same: string[] = [];
     for (const path of planned.paths) {
+      if (this.#isLeftOut(path)) continue;
       try {
         const isFree = this.#hasMadeAll && parentOf(path) !== "";
         const stat = isFree ? null : this.#parentOf(path).stat(nameOf(path));

@@ -3,8 +3,11 @@
  * root until everything below it exists. Until then it has the attribute `UNFINISHED`, which tells
  * a repeated import that it may finish the directory.
  *
- * Invariant: each step uses one name in a directory that is known by its inode, so no step follows
- * a symbolic link.
+ * Invariants:
+ * - Each step uses one name in a directory that is known by its inode, so no step follows a
+ *   symbolic link.
+ * - No file goes into a directory that lets in more people than the source did, unless somebody has
+ *   opened that directory in the volume since an earlier run.
  */
 
 import { ROOT_INO } from "../../../format/constants.ts";
@@ -12,13 +15,27 @@ import { EINVAL } from "../../../format/errno.ts";
 import { S_IFDIR } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Link } from "../../../fs/live/volume.ts";
+import type { SourceListing } from "../../base/import_source.ts";
 import { escaped, type Tables, unescaped } from "../../base/tables.ts";
 import { type InodeRecord, storedTime, timeOf } from "../../stored/catalog/record.ts";
 import { UNFINISHED } from "../../stored/index/inodes.ts";
 import { newDirectory } from "../inode_builder/new_inodes.ts";
 import { isWithin, nameOf, parentOf } from "../history/paths.ts";
-import { differenceOf, wouldExpose } from "../inode_builder/taken_names.ts";
+import {
+  closeUntilFinished,
+  differenceOf,
+  exposureIn,
+  lastingLineOf,
+} from "../inode_builder/taken_names.ts";
 import type { FilledDirectory } from "../inode_builder/staging_directory.ts";
+import {
+  exposureText,
+  type Line,
+  narrowed,
+  rightsText,
+  type Surroundings,
+} from "../../stored/state/exposure.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import { describeOne, isDirectory } from "../../stored/state/inodes.ts";
 import {
   baselineAt,
@@ -38,6 +55,16 @@ import { CONFLICT, type ImportContext, UNMOUNTED } from "./context.ts";
 export interface GivenDirectory {
   readonly record: InodeRecord;
   readonly baseline: ImportBaseline;
+  /** Who could enter it in the source. Only the source's root has its ancestors here. */
+  readonly source: Line;
+}
+
+interface DirectoriesRequest {
+  readonly to: string;
+  /** Applies to the directories that the source does not describe. */
+  readonly umask: number;
+  readonly above?: Surroundings | undefined;
+  readonly listing: Pick<SourceListing, "kind" | "entryAhead">;
 }
 
 /**
@@ -47,6 +74,8 @@ export interface GivenDirectory {
 interface WantedDirectory {
   readonly path: string;
   readonly given: GivenDirectory | undefined;
+  /** True if this run may have put files into it before a stream described it. */
+  readonly isInUse?: boolean;
 }
 
 /**
@@ -70,11 +99,10 @@ export class Directories {
   /** Caches the last row, since most paths are in the same directory as the previous path. */
   #last: DirectoryRow | undefined;
 
-  /** `umask` applies to the directories that the source does not describe. */
   constructor(
     private readonly context: ImportContext,
     private readonly tables: Tables,
-    private readonly request: { readonly to: string; readonly umask: number },
+    private readonly request: DirectoriesRequest,
     private readonly listed: ListedPaths,
   ) {
     tables.define(
@@ -105,6 +133,26 @@ export class Directories {
   }
 
   /**
+   * Returns the record for the source's root. It is narrowed if the directories above the source
+   * keep out more people than those above the destination.
+   */
+  async topFor(record: InodeRecord, source: Line): Promise<InodeRecord> {
+    const { context, request: { to, above } } = this;
+    if (above === undefined) return record;
+    let nearest = null;
+    for (let path = to; path !== "" && nearest === null;) {
+      nearest = await context.findPath(path = parentOf(path));
+    }
+    const inVolume = nearest === null ? [] : await lastingLineOf(context.archive.volume, nearest);
+    const own = narrowed(record, source, [...above.destination, ...inVolume]);
+    if (own !== record && await context.findPath(to) === null) {
+      const why = "a directory above the source kept these files private";
+      context.note(to, `${why}, so it is closed too (${rightsText(rightsOf(own))})`);
+    }
+    return own;
+  }
+
+  /**
    * Creates the directories in `given` and their ancestors, and also the ancestors of each path in
    * `others`.
    */
@@ -112,8 +160,9 @@ export class Directories {
     given: ReadonlyMap<string, GivenDirectory>,
     others: readonly string[],
   ): Promise<void> {
-    if (this.#row("") === undefined) {
-      this.#keep("", await describeOne(this.context.archive.volume, ROOT_INO));
+    const inUse = new Set(given.keys().filter((path) => this.inoOf(path) !== null));
+    if (this.#row("") === undefined || given.has("") && inUse.has("")) {
+      await this.#useRoot({ path: "", given: given.get(""), isInUse: inUse.has("") });
     }
     // Forget earlier rows for these paths, since a stream can describe a directory after its
     // contents.
@@ -124,11 +173,45 @@ export class Directories {
     const wanted = new Map<string, WantedDirectory>();
     for (let path of [...given.keys(), ...others.map(parentOf)]) {
       for (; !wanted.has(path) && this.#row(path) === undefined; path = parentOf(path)) {
-        wanted.set(path, { path, given: given.get(path) });
+        wanted.set(path, { path, given: given.get(path), isInUse: inUse.has(path) });
       }
     }
     const levels = [...Map.groupBy(wanted.values(), depthOf)].sort(([a], [b]) => a - b);
     for (const [, level] of levels) await this.#ensureLevel(level);
+  }
+
+  /** The volume's root never gets the fields of the source's root. */
+  async #useRoot(dir: WantedDirectory): Promise<void> {
+    const { context } = this, root = await describeOne(context.archive.volume, ROOT_INO);
+    this.tables.run("DELETE FROM directories WHERE path = ''");
+    this.#last = undefined;
+    try {
+      await this.#requireAsPrivate(dir, root);
+      this.#keep("", root);
+    } catch (e) {
+      this.#keep("", null);
+      context.fail("", e);
+    }
+  }
+
+  /** Throws if a directory that is not this import's own would expose the source's files. */
+  async #requireAsPrivate({ path, given, isInUse }: WantedDirectory, info: InodeInfo) {
+    const { context, context: { archive: { volume } }, request: { to, listing, above } } = this;
+    if (!isWithin(path, to) || baselineAt(info, context.nr, context.inSource(path))) return;
+    const ahead = given ? null : listing.entryAhead?.(context.inSource(path));
+    const source = given?.source ?? (ahead && isDirectory(ahead) ? [rightsOf(ahead)] : []);
+    const barrier = await exposureIn(volume, info, source, above?.destination);
+    if (barrier === null) return;
+    if (!isInUse) throw new FsError(EINVAL, exposureText(barrier, "imported"));
+    // It is too late to refuse, so close the directory, as tar would now.
+    const { uid, gid } = source.at(-1)!;
+    if (context.stagingDir !== null) {
+      await volume.setFields(info.ino, { mode: 0o700, owner: { uid, gid } });
+    }
+    const what = `only after its files does the stream say that it is private (${
+      rightsText(barrier)
+    })`;
+    context.problem(path, `${what}: others could read them meanwhile, and now only its owner can`);
   }
 
   async #ensureLevel(all: readonly WantedDirectory[]): Promise<void> {
@@ -148,8 +231,10 @@ export class Directories {
     }
     const made = await context.makeDirectories(
       reachable.filter((_, i) => found[i] === null).map((dir) => {
-        const inode = { ...newDirectory(dir.link, dir.fields, now), project: dir.project };
-        const baseline = this.#baselineOf(dir);
+        const baseline = this.#baselineOf(dir), usual = newDirectory(dir.link, dir.fields, now);
+        // A stream may still say that a directory is private, so let nobody pass until the end.
+        const isInDoubt = baseline && !dir.given && this.request.listing.kind === "stream";
+        const inode = { ...usual, project: dir.project, ...isInDoubt && { mode: S_IFDIR | 0o700 } };
         return baseline
           ? { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline)] }
           : inode;
@@ -210,8 +295,6 @@ export class Directories {
     const base = given && baselineAt(info, context.nr, context.inSource(path));
     const obstacle = !isDirectory(info)
       ? "it is not a directory"
-      : given && !base && wouldExpose(info, given.record)
-      ? "it has another owner"
       : base?.isMountPoint && !given?.baseline.isMountPoint
       ? UNMOUNTED
       : null;
@@ -222,8 +305,12 @@ export class Directories {
       const baseline = this.#baselineOf(dir);
       if (baseline !== null) await context.setBaseline(info, baseline);
       if (given) context.counts.present++;
+      if (context.stagingDir !== null) {
+        await closeUntilFinished(context.archive.volume, info, fields);
+      }
       return this.#keep(path, info, fields, "all");
     }
+    await this.#requireAsPrivate(dir, info);
     if (given === undefined) return this.#keep(path, info);
     const { record, baseline } = given, changes = base && changesOf(base, info, baseline);
     const difference = changes

@@ -31,6 +31,8 @@ import type { Archive } from "../../stored/state/home.ts";
 import { type ImportBalance, Imports } from "../../stored/state/imports.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";
 import type { Origin } from "../../stored/state/origin.ts";
+import type { Surroundings } from "../../stored/state/exposure.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import { baselineOf, isImportable } from "./baseline.ts";
 import { Deletions } from "./deletions.ts";
 import { Directories, type GivenDirectory } from "./directories.ts";
@@ -59,6 +61,8 @@ export interface ImportRequest {
   readonly deletes?: boolean | undefined;
   /** Applies to the directories that the source does not describe. */
   readonly umask: number;
+  /** Only if the source is a directory. The destination is the volume's mount point. */
+  readonly above?: Surroundings | undefined;
   readonly dryRun: boolean;
 }
 
@@ -246,7 +250,7 @@ class Importer {
   }
 
   async #add(batch: readonly ListingItem[]): Promise<void> {
-    const { context, request: { to } } = this, ends: DirectoryEnd[] = [];
+    const { context, request: { to, above } } = this, ends: DirectoryEnd[] = [];
     const directories = new Map<string, GivenDirectory>(), files: Omit<WantedFile, "link">[] = [];
     for (const one of batch) {
       if ("problem" in one) {
@@ -259,7 +263,9 @@ class Importer {
         }
       } else if ("endOf" in one) ends.push(one);
       else if (this.#isWanted(one) && this.#mayBeMade(one)) {
-        const path = join(to, one.path), record = this.#recordOf(one);
+        const path = join(to, one.path), own = this.#recordOf(one), isTop = one.path === "";
+        const source = isDirectory(one) ? [...isTop && above?.source || [], rightsOf(own)] : [];
+        const record = isTop ? await this.#directories.topFor(own, source) : own;
         const { inode, data, isSuperseded, isDoubtful, isInZip } = one,
           member = { inode, data, isSuperseded, isDoubtful, isInZip };
         const baseline = baselineOf(context.nr, one, record);
@@ -275,7 +281,7 @@ class Importer {
           );
         }
         this.#listed.note(path, isDirectory(one));
-        if (isDirectory(one)) directories.set(path, { record, baseline });
+        if (isDirectory(one)) directories.set(path, { record, baseline, source });
         else files.push({ path, record, baseline, origin: this.#originOf(one), ...member });
       }
     }

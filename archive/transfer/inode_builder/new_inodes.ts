@@ -41,6 +41,9 @@ export const fieldsOf = (record: InodeRecord): OwnFields => ({
   crtime: timeOf(record.crtime),
 });
 
+export const unfinishedMode = (record: InodeRecord): number =>
+  0o700 | modeWithoutAcl(record) & PASSAGE;
+
 /**
  * Describes a new, unfinished directory. Without a record, it stays private to root and needs no
  * finishing.
@@ -49,7 +52,7 @@ export function newDirectory(link: Link, record: InodeRecord | null, nowMs: numb
   const now = { sec: Math.floor(nowMs / 1000), nsec: 0 };
   return {
     link,
-    mode: S_IFDIR | 0o700 | (record === null ? 0 : modeWithoutAcl(record) & PASSAGE),
+    mode: S_IFDIR | (record === null ? 0o700 : unfinishedMode(record)),
     uid: 0,
     gid: record?.gid ?? 0,
     atime: now,

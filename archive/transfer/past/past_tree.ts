@@ -11,6 +11,7 @@ import { bytesOfText } from "../../../format/text.ts";
 import { parseTags, TAG_HIDE } from "../../../format/xattr_tags.ts";
 import { errnoOf, FsError } from "../../../fs/io/errors.ts";
 import type {
+  Guard,
   NodeAttributes,
   ReadOnlyTree,
   TreeEntry,
@@ -39,7 +40,7 @@ export interface PastOptions extends Allowed {
 
 const LATEST = "latest";
 const BLOCK_BYTES = 4096;
-const MOST_PLAIN = 16_384;
+const MOST_PLAIN = 16_384, MOST_GUARDS = 16_384;
 /**
  * A log line is dropped if it repeats the previous line within this time. The kernel and programs
  * retry failed reads, which would flood the log.
@@ -103,6 +104,20 @@ export class PastTree implements ReadOnlyTree, Disposable {
 
   get pointCount(): number {
     return this.views.current.points.byId.size;
+  }
+
+  refresh(): Promise<void> {
+    return this.views.refreshBriefly();
+  }
+
+  guardOf(dir: number): Guard | null {
+    if (dir === ROOT_NODE) return null;
+    const { guards } = this.views.current;
+    if (!guards.has(dir)) {
+      if (guards.size === MOST_GUARDS) guards.clear();
+      guards.set(dir, this.#read(dir, (view, point, ino) => view.guardOf(point, ino)));
+    }
+    return guards.get(dir)!;
   }
 
   attributes(node: number): NodeAttributes {

@@ -7,13 +7,18 @@
  * change what earlier points contain. A point can expire, however, and `read` checks for that.
  */
 
+import { isDeepStrictEqual } from "node:util";
 import { HOME_NAME } from "../../../format/archive_names.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
 import { ESTALE } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import type { Guard } from "../../../fs/io/read_only_tree.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
 import { isUnfinished, type NameSpan } from "../../stored/index/inodes.ts";
+import { isOpenToAll } from "../../stored/state/exposure.ts";
+import { type Rights, rightsOf } from "../../stored/state/rights.ts";
+import { Barriers, type LastState, passes } from "../history/barriers.ts";
 import type { Point } from "../history/history.ts";
 import type { Inventory } from "../history/inventory.ts";
 
@@ -49,13 +54,19 @@ export class PointNames {
 }
 
 export class View implements Disposable {
+  /** Caches the results of `guardOf`, by node. */
+  readonly guards = new Map<number, Guard | null>();
+  readonly #barriers: Barriers;
+
   /** `held` is disposed of together with the view. */
   constructor(
     readonly index: CatalogIndex,
     readonly inventory: Inventory,
     readonly points: PointNames,
     private readonly held: Disposable,
-  ) {}
+  ) {
+    this.#barriers = new Barriers(inventory.history);
+  }
 
   /** Calls `work` within one snapshot of the index. Throws ESTALE if the point has expired. */
   read<T>(pointId: string, work: (point: NamedPoint) => T): T {
@@ -72,6 +83,26 @@ export class View implements Disposable {
 
   recordAt(point: Point, ino: number): InodeRecord {
     return this.index.inodes.requireAt(point, ino).record;
+  }
+
+  /** Returns what keeps users out of a directory that has been closed since the point, or null. */
+  guardOf(point: Point, dir: number): Guard | null {
+    const barriers = this.#barriers.of(point, dir);
+    const isAsThen = ({ point: last, record, rights }: LastState, isOwn: boolean) => {
+      if (rights === null || isOpenToAll(rights)) return true;
+      const old = last.era === point.era ? then.get(record.ino) : undefined;
+      return old !== undefined && (!isOwn || record.ino === dir) && isDeepStrictEqual(old, rights);
+    };
+    // The kernel has checked these on the caller's way to the directory.
+    const then = new Map<number, Rights>();
+    for (let ino: number | undefined = dir; ino !== undefined && !then.has(ino);) {
+      const record: InodeRecord | null = this.inventory.history.recordAt(point, ino);
+      if (record !== null) then.set(ino, rightsOf(record));
+      ino = record?.links[0]?.[0];
+    }
+    const isSame = barriers.own.every((one) => isAsThen(one, true)) &&
+      barriers.above.every((one) => isAsThen(one, false));
+    return isSame ? null : (user, wanted) => passes(user, barriers, wanted);
   }
 
   child(point: Point, dir: number, name: string): InodeRecord | null {

@@ -12,17 +12,26 @@
  *   inode number, even if users have moved it.
  * - Each step uses one name in a directory that is known by its inode, so no step follows a
  *   symbolic link.
+ * - No file goes into a directory that lets in more people than the archived one did, unless users
+ *   have opened that directory since an earlier restore of the same recovery.
  * - Nothing is added below a directory once this restore has finished it.
  */
 
 import { ROOT_INO } from "../../../format/constants.ts";
-import { EEXIST, ENOTDIR } from "../../../format/errno.ts";
+import { EACCES, EEXIST, ENOTDIR } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo, WholeInode } from "../../../fs/live/volume.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
-import { describePresent, isDirectory, isUnlinked } from "../../stored/state/inodes.ts";
+import { exposureText } from "../../stored/state/exposure.ts";
+import {
+  describeOne,
+  describePresent,
+  isDirectory,
+  isUnlinked,
+} from "../../stored/state/inodes.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import {
   DELETED,
   type ExistingInode,
@@ -36,7 +45,7 @@ import { UNFINISHED } from "../../stored/index/inodes.ts";
 import { DRY_RUN_INO, newDirectory } from "../inode_builder/new_inodes.ts";
 import { isWithin, nameOf, namesOf, parentOf } from "../history/paths.ts";
 import type { FileOfEra, PlannedDirectory, RestorePlan } from "../restore_plan/plan.ts";
-import { differenceOf, wouldExpose } from "../inode_builder/taken_names.ts";
+import { closeUntilFinished, differenceOf, exposureIn } from "../inode_builder/taken_names.ts";
 
 /**
  * The inode number of a newly created directory, or else the inode that already has its name, an
@@ -195,7 +204,25 @@ export class Builder {
       isUnfinished = typeof found === "number" || found.xattrs.has(UNFINISHED);
       ino = typeof found === "number" ? found : found.ino;
     }
-    this.#plan.setDirectory(root, ino, isUnfinished && root.item !== null);
+    isUnfinished &&= root.item !== null;
+    if (ino !== DRY_RUN_INO) await this.#guardRoot(root, ino, isUnfinished);
+    this.#plan.setDirectory(root, ino, isUnfinished);
+  }
+
+  /** Throws if the directory that stands for the archive's root would expose its files. */
+  async #guardRoot({ era, item }: PlannedDirectory, ino: number, isUnfinished: boolean) {
+    const { env: { volume }, setup: { to, journal, stagingDir } } = this;
+    const info = await describeOne(volume, ino);
+    if (isUnfinished) return await this.#closeUntilFinished(info, item!.record);
+    // A dry run of a recovery cannot tell whether the root is to get the archive's fields.
+    if (journal !== null && (stagingDir === null || journal.entriesOf(era, "").length > 0)) return;
+    const barrier = await exposureIn(volume, info, this.#plan.rootLine);
+    if (barrier === null) return;
+    throw new FsError(EACCES, `${to || "the volume's root"}: ${exposureText(barrier, "restored")}`);
+  }
+
+  async #closeUntilFinished(info: InodeInfo, record: InodeRecord): Promise<void> {
+    if (this.setup.stagingDir !== null) await closeUntilFinished(this.env.volume, info, record);
   }
 
   /**
@@ -272,18 +299,23 @@ export class Builder {
       context.forgo(item);
       this.#plan.setDirectory(dir, null, false);
       if (found instanceof FsError) context.fail(path, found);
-      else if (found !== "unreachable") this.#useExisting(dir, found);
+      else if (found !== "unreachable") await this.#useExisting(dir, found);
     }
   }
 
-  #useExisting(dir: PlannedDirectory, info: InodeInfo): void {
+  async #useExisting(dir: PlannedDirectory, info: InodeInfo): Promise<void> {
     const context = this.#context, { path, item } = dir;
-    if (!isDirectory(info) || item !== null && wouldExpose(info, item.record)) {
+    const skip = (why: string) => {
       this.hasSkippedTree = true;
-      const what = isDirectory(info) ? "another owner" : "another type";
-      return context.tell("differs", path, `exists with ${what}: nothing below it was restored`);
-    }
+      context.tell("differs", path, why);
+    };
+    if (!isDirectory(info)) return skip("exists with another type: nothing below it was restored");
     const isUnfinished = item !== null && info.xattrs.has(UNFINISHED);
+    if (isUnfinished) await this.#closeUntilFinished(info, item.record);
+    else if (item !== null) {
+      const barrier = await exposureIn(this.env.volume, info, [rightsOf(item.record)]);
+      if (barrier !== null) return skip(exposureText(barrier, "restored"));
+    }
     const difference = item === null || isUnfinished ? null : differenceOf(info, item.record);
     if (difference !== null) context.tell("note", path, `exists with ${difference}`);
     this.#plan.setDirectory(dir, info.ino, isUnfinished);

@@ -6,12 +6,15 @@
  * Invariants:
  * - The parent of each path is a directory of the plan.
  * - The first item that is added at a path stays there. The exception is an item added as
- *   *provisional*, which a later item can replace. Directories with the same path are merged.
+ *   *provisional*, which a later item can replace. Directories with the same path are merged,
+ *   and the result lets in nobody whom one of them kept out.
  * - Everything below a directory belongs to the directory's share, unless that share is `JOINT`.
  */
 
 import { createHash } from "node:crypto";
 import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
+import { exposureOf, type Line, narrowed } from "../../stored/state/exposure.ts";
+import { type Rights, rightsOf } from "../../stored/state/rights.ts";
 import { isDirectory, millisecondsOf } from "../../stored/state/inodes.ts";
 import type { Item } from "../history/inventory.ts";
 import { parentOf } from "../history/paths.ts";
@@ -49,6 +52,16 @@ function replacing(provisional: Item, item: Item): Item {
   if (item.pieces !== null && item.wanted === undefined) return item;
   if (stateOf(record) === stateOf(latest)) return { record: latest, pieces };
   return item.pieces === null ? { record, pieces, wanted: latest } : item;
+}
+
+/**
+ * Returns the record for a directory that is planned as `had`, and also gets files that were in
+ * `other`.
+ */
+function merging(had: InodeRecord, other: InodeRecord): InodeRecord {
+  const [ours, theirs] = [[rightsOf(had)], [rightsOf(other)]];
+  if (exposureOf(theirs, ours) === null) return had;
+  return narrowed(other, ours, []);
 }
 
 export interface PlannedDirectory {
@@ -128,6 +141,7 @@ export class RestorePlan {
   readonly packs: PlannedPacks;
   /** Caches the directory that the last path was added to, since most paths follow a sibling. */
   #last: { path: string; id: number } | null = null;
+  readonly #rootsAbove = new Map<string, Rights>();
 
   constructor(private readonly tables: Tables) {
     this.packs = new PlannedPacks(tables);
@@ -193,10 +207,39 @@ export class RestorePlan {
     if (insert(null, item)) return true;
     const had = this.#find(path)!;
     if (had.isDir !== +isDir) return false;
-    if (!had.provisional || item === null) return true;
+    if (item === null) return true;
+    if (!had.provisional) {
+      if (isDir && had.item) this.#merge(had, era, item.record);
+      return true;
+    }
     if (had.item) item = replacing(decodeItem(had.item), item);
     this.tables.run("DELETE FROM plan WHERE id = ?", had.id);
     return insert(had.id, item);
+  }
+
+  #merge(row: PlanRow, era: number, other: InodeRecord): void {
+    const had = itemIn(row)!;
+    // A restore keeps the crtime. So a later era has this very directory, and knows its rights best.
+    if (row.era !== era && `${had.record.crtime}` === `${other.crtime}`) return;
+    const record = merging(had.record, other);
+    if (record === had.record) return;
+    this.tables.run(
+      "UPDATE plan SET item = ? WHERE id = ?",
+      encodeItem({ ...had, record }),
+      row.id,
+    );
+  }
+
+  /** Notes the root of a restore point that gives some paths. That root is not itself restored. */
+  addRootAbove(root: InodeRecord): void {
+    const rights = rightsOf(root);
+    this.#rootsAbove.set(JSON.stringify(rights), rights);
+  }
+
+  /** The roots that everybody had to pass on the way to the planned paths. */
+  get rootLine(): Line {
+    const own = this.itemAt("");
+    return [...this.#rootsAbove.values(), ...own ? [rightsOf(own.record)] : []];
   }
 
   /**

@@ -216,6 +216,8 @@ class EraPlanner {
         this.#history.observations(this.era, dir).at(-1)?.record;
       if (record && isDirectory(record)) plan.add(dir, this.era, { record, pieces: [] }, false);
     }
+    const root = this.#find("")?.record;
+    if (root && this.path !== "") plan.addRootAbove(root);
   }
 
   /**

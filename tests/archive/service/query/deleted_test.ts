@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { ROOT } from "../../../../archive/service/query/access.ts";
 import { deletedPaths } from "../../../../archive/service/query/missing.ts";
+import { adopt } from "../../../../archive/transfer/restore/adopt.ts";
 import { Scene } from "../../transfer/restore/scene.ts";
 import { ask } from "./asking.ts";
 
@@ -119,7 +120,7 @@ for (const [secret, act] of Object.entries(SECRETS)) {
       );
       const paths = ["", "d", "d/sub", "d/sub/f", "d/guess"];
       const answers = await Array.fromAsync(paths, (path) => deleted(scene, path, USER));
-      assert.deepEqual(answers, [["d/sub/f", "open/f"], ["sub/f"], ["f"], [""], []]);
+      assert.deepEqual(answers, [scene.disk.tree().has("open") ? ["open/f"] : [], [], [], [], []]);
     }
   });
 }
@@ -132,4 +133,51 @@ Deno.test("a name that was used again while a user could look is not listed for 
     (s) => [close(s, "d"), s.edit("e").mode |= 0o055],
   );
   assert.deepEqual(await deleted(scene, "", USER), []);
+});
+
+/** Each leaves `d/sub`, or what has become of it, closed to the user. */
+const CLOSINGS: Record<string, ((scene: Scene) => unknown)[]> = {
+  "is closed": [(s) => close(s, "d/sub")],
+  "can only be searched": [(s) => s.edit("d/sub").mode &= ~0o044],
+  "gets a closed parent": [(s) => close(s, "d")],
+  "is renamed and closed": [(s) => [s.move("d/sub", "e"), close(s, "e")]],
+  "is moved into a closed directory": [(s) => s.move("d/sub", "safe/sub")],
+  "is closed and deleted": [(s) => close(s, "d/sub"), (s) => s.remove("d/sub/kept", "d/sub")],
+  "is replaced by a closed one": [
+    (s) => [s.remove("d/sub/kept", "d/sub"), s.put("d/sub/new", ""), close(s, "d/sub")],
+  ],
+};
+
+for (const [what, steps] of Object.entries(CLOSINGS)) {
+  Deno.test(`a user finds no old name of a directory that ${what}`, async () => {
+    const scene = await after(
+      ["d/sub/gone", "d/sub/kept", "safe/f", "open/gone"],
+      (s) => [close(s, "safe"), s.remove("d/sub/gone", "open/gone")],
+    );
+    const at = scene.now, question = { kind: "at", path: "", at, filter: {} } as const;
+    const seen = async () =>
+      [...(await ask(await scene.open(), question, USER)).paths, ...await deleted(scene, "", USER)]
+        .filter((path) => /gone|kept/.test(path));
+    assert.deepEqual(await seen(), ["d/sub/kept", "d/sub/gone", "open/gone"]);
+    for (const step of steps) {
+      step(scene);
+      assert.deepEqual(await seen(), ["open/gone"], "before the next restore point");
+      await scene.run();
+      assert.deepEqual(await seen(), ["open/gone"]);
+    }
+    await assert.rejects(ask(await scene.open(), { ...question, path: "d/sub" }, USER), /denied/);
+  });
+}
+
+Deno.test("a directory that is closed after a recovery is closed in the lost volume's points", async () => {
+  const scene = await after(["d/f", "open/f"]), at = scene.now;
+  scene.lose();
+  await scene.restore();
+  await adopt(scene.env());
+  await scene.run();
+  scene.move("d", "e");
+  close(scene, "e");
+  await scene.run();
+  const { paths } = await ask(await scene.open(), { kind: "at", path: "", at, filter: {} }, USER);
+  assert.deepEqual(paths, ["", "d", "open", "open/f"]);
 });

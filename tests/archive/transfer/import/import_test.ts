@@ -237,7 +237,9 @@ Deno.test("a link or a user's directory in the volume does not lead an import as
   rig.disk.edit(rig.disk.at("in/private/x").parent).uid = 4321;
   assert.deepEqual(await rig.import(), [
     "in/d: it is not a directory, so nothing below it was imported",
-    "in/private: it has another owner, so nothing below it was imported",
+    "in/private: it lets in more people than the directory that kept these files private " +
+    "(owner 0:0, mode 700), so nothing below it was imported: close it as far, or import into a " +
+    "new directory",
   ]);
   assert.equal(rig.counts.imported, 0);
   rig.sh("mkdir -p top/.archive; echo x >top/.archive/state");

@@ -10,6 +10,7 @@ import type { Policy } from "../../../../archive/base/policy/policy.ts";
 import { listLocal, listPipe } from "../../../../archive/stored/sources/open.ts";
 import { sourceOpener } from "../../../../archive/stored/sources/readers.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
+import type { Surroundings } from "../../../../archive/stored/state/exposure.ts";
 import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { listAt } from "../../../../cli/archive/path_list.ts";
 import { Rig } from "../../agent/rig.ts";
@@ -25,6 +26,7 @@ interface Options {
   readonly excludes?: readonly string[];
   readonly maxUnpacked?: number;
   readonly mount?: ModelMount;
+  readonly above?: Surroundings;
 }
 
 export class ImportRig extends Rig implements Disposable {

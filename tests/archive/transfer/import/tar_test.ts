@@ -250,7 +250,7 @@ with Z.ZipFile("x.zip", "w", Z.ZIP_DEFLATED) as z:
     python(`
 with T.open("x.tgz", "w:gz") as tar:
     add("d/f", b"first"); add("kept", type=T.LNKTYPE, linkname="d/f"); add("d/f", b"other", mode=0o600)
-    add("d", type=T.DIRTYPE, mode=0o750); add("out", type=T.SYMTYPE, linkname=".."); add("out/f", b"x")`)
+    add("d", type=T.DIRTYPE, mode=0o755); add("out", type=T.SYMTYPE, linkname=".."); add("out/f", b"x")`)
   }`);
   assert.deepEqual(await rig.import("x.zip"), ["x.zip: ../up: the name ../up has .. in it"]);
   assert.match(`${await rig.import("x.tgz")}`, /^in\/out: exists with another type[^:]*$/);

@@ -153,3 +153,30 @@ ${SHARE}END
   kill -9 $smbd; eventually 'umount past'; wait $past; eventually 'umount $MNT'; released
 `,
 );
+
+adminTest(
+  "a directory that is closed later is closed in the past, and to the same users",
+  String.raw`
+  ${WORDS}
+  chmod 755 .; configure nas; archive init
+  mkdir -p $MNT/staff/sub; echo pay >$MNT/staff/sub/pay; archive run --once >/dev/null
+  chgrp 77 $MNT/staff; chmod 750 $MNT/staff; archive run --once >/dev/null
+  start_past; then=past/$(ls past | head -1)
+  member() { setpriv --reuid=55 --regid=55 --groups=77 "$@"; }
+  is $(stat -c %a $then/staff) 755
+  # Others have just filled the kernel's caches.
+  ls -lR $then >/dev/null; is $(member cat $then/staff/sub/pay) pay
+  for look in "ls $then/staff" "ls $then/staff/sub" "cat $then/staff/sub/pay" "stat $then/staff/no"; do
+    has "$(as_user $look 2>&1 || true)" 'Permission denied'
+  done
+  has "$(cd $then/staff/sub; as_user cat pay 2>&1 || true)" 'Permission denied'
+  stop_past
+
+  # The directories above the volume and above a source count too.
+  mkdir -p closed/old; chmod 700 closed; echo x >closed/old/f
+  has "$(archive import closed/old $MNT/new 2>&1)" 'closed too'; is $(stat -c %a $MNT/new) 700
+  sed "s|$MNT|$PWD/closed/vol|" $TOML >hidden.toml
+  refused 'keeps users out' scoutfs archive mount -c hidden.toml past
+  scoutfs archive export -c hidden.toml --to out staff; is $(stat -c %a out) 700
+  `,
+);

@@ -1,0 +1,130 @@
+/**
+ * Decides whether one directory lets in people whom another keeps out. Many files are private only
+ * because a directory above them is closed, so `import`, `restore` and `export` ask this before they
+ * put files into a directory.
+ *
+ * A *line* holds the rights of a directory, preceded by those of its ancestors.
+ *
+ * Invariants:
+ * - No answer depends on who is in which group, since that changes and differs between hosts.
+ * - An owner can always enter her directory, because she can change its mode.
+ * - A doubt counts as exposure.
+ */
+
+import { ROOT_INO } from "../../../format/constants.ts";
+import type { InodeInfo, Volume } from "../../../fs/live/volume.ts";
+import { ACCESS_ACL } from "../catalog/record.ts";
+import { describeOne } from "./inodes.ts";
+import { grantsOf, READ, type Rights, rightsOf, SEARCH, type WithRights } from "./rights.ts";
+
+export type Line = readonly Rights[];
+
+/** The lines of the directories of this host that hold a command's source and its destination. */
+export interface Surroundings {
+  readonly source: Line;
+  readonly destination: Line;
+}
+
+/** The groups that let one user pass or keep her out, and what happens if she is in none. */
+interface Passage {
+  readonly granting: ReadonlySet<number>;
+  readonly denying: ReadonlySet<number>;
+  readonly others: boolean;
+}
+
+const NONE: ReadonlySet<number> = new Set();
+/** Stands for every user whom no directory names. */
+const ANYBODY = -1;
+
+/** One permission of one directory. */
+class Gate {
+  readonly named: ReadonlyMap<number, boolean>;
+  readonly #usual: Passage;
+
+  constructor(readonly rights: Rights, bit: number) {
+    const { users, groups, others } = grantsOf(rights, bit);
+    const those = (grants: boolean) =>
+      new Set(groups.keys().filter((g) => groups.get(g) === grants));
+    this.named = new Map(users).set(rights.uid, true);
+    this.#usual = { granting: those(true), denying: those(false), others };
+  }
+
+  passageOf(uid: number): Passage {
+    const others = this.named.get(uid);
+    return others === undefined ? this.#usual : { granting: NONE, denying: NONE, others };
+  }
+}
+
+const isFree = ({ others, denying }: Passage): boolean => others && denying.size === 0;
+
+/** Whether whoever passes `a` also passes `b`, whatever her groups. */
+const implies = (a: Passage, b: Passage): boolean =>
+  a.granting.isSubsetOf(b.granting) && (!a.others || b.others && b.denying.isSubsetOf(a.denying));
+
+const gatesOf = (line: Line, lastBit: number): Gate[] =>
+  line.map((rights, i) => new Gate(rights, i === line.length - 1 ? lastBit : SEARCH));
+
+export const isOpenToAll = ({ mode, acl }: Rights): boolean => (mode & 0o55) === 0o55 && acl === "";
+
+/**
+ * Returns a directory of `source` that keeps out somebody who can search or list the last directory
+ * of `destination`, or null if there is none. Root and the users in `trusted` do not count.
+ */
+export function barrierLost(source: Line, destination: Line, trusted: readonly number[]) {
+  if (source.every(isOpenToAll)) return null;
+  for (const lastBit of [SEARCH, READ]) {
+    const ours = gatesOf(destination, lastBit);
+    for (const gate of gatesOf(source, lastBit)) {
+      const uids = new Set([ANYBODY, ...[gate, ...ours].flatMap(({ named }) => [...named.keys()])]);
+      for (const uid of uids.difference(new Set([0, ...trusted]))) {
+        const wanted = gate.passageOf(uid);
+        if (!isFree(wanted) && !ours.some((own) => implies(own.passageOf(uid), wanted))) {
+          return gate.rights;
+        }
+      }
+    }
+  }
+  return null;
+}
+
+/** Works like `barrierLost`, and trusts the user whose directory held the files. */
+export const exposureOf = (source: Line, destination: Line, ...trusted: number[]): Rights | null =>
+  source.length === 0 ? null : barrierLost(source, destination, [source.at(-1)!.uid, ...trusted]);
+
+/**
+ * Returns the fields for a new directory below `above` that exposes nothing of `source`: `dir`
+ * itself if possible, and else `dir` closed to others, to its group too, or to all but root.
+ */
+export function narrowed<T extends WithRights>(dir: T, source: Line, above: Line): T {
+  const xattrs = [...dir.xattrs].filter(([name]) => name !== ACCESS_ACL);
+  const own = { ...dir, mode: dir.mode & ~0o77, xattrs };
+  const choices = [dir, ...rightsOf(dir).acl ? [] : [{ ...dir, mode: dir.mode & ~0o7 }], own];
+  return choices.find((one) => exposureOf(source, [...above, rightsOf(one)]) === null) ??
+    { ...own, uid: 0 };
+}
+
+/** Reads the line of a directory of the volume, without the inodes for which `counts` is false. */
+export async function lineOf(
+  volume: Volume,
+  dir: InodeInfo,
+  counts: (dir: InodeInfo) => boolean = () => true,
+): Promise<Rights[]> {
+  const line = new Map([[dir.ino, dir]]);
+  for (let at = dir; at.ino !== ROOT_INO && at.links[0] && !line.has(at.links[0].parent);) {
+    at = await describeOne(volume, at.links[0].parent);
+    line.set(at.ino, at);
+  }
+  return [...line.values()].filter(counts).map(rightsOf).reverse();
+}
+
+export const rightsText = ({ uid, gid, mode, acl }: Rights): string =>
+  `owner ${uid}:${gid}, mode ${(mode & 0o777).toString(8).padStart(3, "0")}${acl && ", an ACL"}`;
+
+/** Says why an existing directory is refused. `barrier` is the result of `exposureOf`. */
+export const exposureText = (barrier: Rights, what: "imported" | "restored" | "exported"): string =>
+  `it lets in more people than the directory that kept these files private (${
+    rightsText(barrier)
+  }), ` +
+  `so nothing below it was ${what}: close it as far, or ${
+    what === "imported" ? "import into" : "give --to"
+  } a new directory`;
