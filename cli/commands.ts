@@ -92,9 +92,17 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: lazy<typeof import("./change-quorum-config.ts")>("./change-quorum-config.ts"),
   },
   {
+    name: "change-cluster-key",
+    group: "Core admin",
+    synopsis: "--add | --remove META-DEVICE DATA-DEVICE",
+    summary: "Give a filesystem a new cluster key, or let hosts join without one",
+    example: "change-cluster-key --add /dev/sdb /dev/sdc",
+    load: lazy<typeof import("./change-cluster-key.ts")>("./change-cluster-key.ts"),
+  },
+  {
     name: "prepare-empty-data-device",
     group: "Core admin",
-    synopsis: "[-c] META-DEVICE DATA-DEVICE",
+    synopsis: "[-c] [-f] META-DEVICE DATA-DEVICE",
     summary: "Make a new data device for a filesystem without data",
     example: "prepare-empty-data-device /dev/sdb /dev/sdd",
     load: lazy<typeof import("./prepare-empty-data-device.ts")>("./prepare-empty-data-device.ts"),

@@ -1,17 +1,19 @@
 /** `scoutfs metarestore`: recreates a volume from a file that `metadump` has written. */
 
-import { EEXIST, EINVAL, EIO, EROFS } from "../format/errno.ts";
+import { EINVAL, EIO, EROFS } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
 import { createFile, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
 import { DumpReader } from "../fs/volume/dump/dump_file.ts";
 import { mustHold, restoreVolume } from "../fs/volume/dump/restore.ts";
-import { findSignature } from "../fs/volume/signatures.ts";
+import { isIntact, readKeyCopy } from "../fs/volume/key_record.ts";
 import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { errnoOfFailure } from "./terminal/output.ts";
 import { passReservation } from "./terminal/devices.ts";
+import { closeImages, newKeyRecord } from "./terminal/new_key.ts";
+import { refuseSignatures } from "./terminal/signatures.ts";
 
 export const command: CommandSpec = {
   setup(c) {
@@ -34,7 +36,7 @@ export const command: CommandSpec = {
         let done = false;
         try {
           const reader = new DumpReader((into) => input.readSync(into) ?? 0, file);
-          const { metaBytes, dataBytes } = reader.header;
+          const { fsid, metaBytes, dataBytes } = reader.header;
           if (dataPath !== undefined && dataBytes === 0) {
             throw new FsError(
               EINVAL,
@@ -43,8 +45,17 @@ export const command: CommandSpec = {
           }
           const targets = [{ path: metaPath, bytes: metaBytes }];
           if (dataPath !== undefined) targets.push({ path: dataPath, bytes: dataBytes });
-          for (const { path, bytes } of targets) opened.push(openTarget(path, bytes, force, made));
+          for (const { path, bytes } of targets) {
+            opened.push(await openTarget(path, bytes, force, made));
+          }
           for (const dev of opened) await passReservation(dev);
+          // A dump holds no cluster key. A whole new volume gets a new one. A metadata device alone
+          // keeps its copy, so that it still agrees with the volume's data device.
+          const key = dataPath === undefined
+            ? readKeyCopy(opened[0], "meta", fsid)
+            : newKeyRecord();
+          const keyRecord = isIntact(key) ? key : undefined;
+          closeImages(...opened);
           // Empty the existing image files only now, when both targets have passed their checks.
           for (const [i, { path, bytes }] of targets.entries()) {
             const dev = opened[i] as BlockDevice;
@@ -53,7 +64,7 @@ export const command: CommandSpec = {
           const [meta, data] = opened as [BlockDevice, BlockDevice | undefined];
           restoreVolume(
             reader,
-            data === undefined ? { meta } : { meta, data },
+            { meta, keyRecord, ...data && { data } },
             (blocks) => line.show(blocks),
           );
           done = true;
@@ -92,7 +103,12 @@ const errnoOf = (e: unknown): number => errnoOfFailure(e) ?? EIO;
  * Opens a device or image to restore to. A missing file is created and added to `made`. Refuses a
  * device that is too small, and, without `force`, a target that already has a known signature.
  */
-function openTarget(path: string, bytes: number, force: boolean, made: string[]): BlockDevice {
+async function openTarget(
+  path: string,
+  bytes: number,
+  force: boolean,
+  made: string[],
+): Promise<BlockDevice> {
   let isFile = true;
   try {
     isFile = Deno.statSync(runtimePath(path)).isFile;
@@ -111,14 +127,8 @@ function openTarget(path: string, bytes: number, force: boolean, made: string[])
   try {
     if (dev.isReadOnly()) throw new FsError(EROFS, `${path}: is read-only`);
     if (!isFile) mustHold(dev, bytes);
-    const found = force ? undefined : findSignature(dev);
-    if (found === undefined) return dev;
-    throw new FsError(
-      EEXIST,
-      `${path}: appears to contain a ${found.type} ${
-        found.kind === "scoutfs" ? "filesystem" : found.kind
-      }: -f overwrites it`,
-    );
+    if (!force) await refuseSignatures(dev);
+    return dev;
   } catch (e) {
     dev.close();
     throw e;

@@ -1,7 +1,8 @@
 /**
  * `scoutfs mkfs`: the options, checks and messages around fs/volume/mkfs.ts (interfaces §12.1,
  * disk-format §17.1). Unlike the reference, it can create image files (`--size`, `--meta-size`,
- * `--data-size`). Without `-Q`, the volume gets quorum slot 0 on this host's loopback address.
+ * `--data-size`), and gives the volume a cluster key. Without `-Q`, the volume gets quorum slot 0
+ * on this host's loopback address.
  */
 
 import { ipv4Text } from "../format/block.ts";
@@ -16,7 +17,6 @@ import { EBUSY, EEXIST, EFBIG, EINVAL, strerror } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
 import { createFile, realPath, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
-import { exactCommand } from "../fs/sys/programs.ts";
 import {
   checkDataSize,
   checkMetaSize,
@@ -26,13 +26,14 @@ import {
   slotAddress,
 } from "../fs/volume/mkfs.ts";
 import { formatUuid } from "../fs/volume/open.ts";
-import { findSignature } from "../fs/volume/signatures.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine } from "./terminal/output.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 import { collect, parseSlots, requireNoConflict } from "./terminal/quorum_slots.ts";
 import { referenceSize } from "./terminal/sizes.ts";
 import { openToChange } from "./terminal/devices.ts";
+import { closeImages, newKeyRecord } from "./terminal/new_key.ts";
+import { refuseSignatures } from "./terminal/signatures.ts";
 import { printable } from "../format/text.ts";
 
 const GIB = 1024 ** 3;
@@ -240,11 +241,13 @@ async function mkfs(request: Request): Promise<void> {
       metaBytes,
       dataBytes,
       slots,
+      keyRecord: newKeyRecord(),
       ...(openSlots === undefined ? {} : { openSlots }),
       ...(zoneBlocks === undefined ? {} : { dataAllocZoneBlocks: zoneBlocks }),
     };
     // Make every check before an existing image is emptied.
     checkMkfsParams(metaClaim.name, dataClaim.name, params);
+    closeImages(metaClaim, dataClaim);
     const meta = openTarget(metaClaim, newMeta, open);
     makeFilesystem(meta, openTarget(dataClaim, newData, open), params);
     printSummary(request, fsid, uuid, metaBytes, dataBytes, slots);
@@ -348,40 +351,6 @@ function makeImage(path: string, force: boolean, made: string[]): void {
     }
     made.push(path);
   }
-}
-
-/**
- * Refuses a device on which blkid(8) or `findSignature` finds a filesystem or a partition table.
- */
-async function refuseSignatures(dev: BlockDevice): Promise<void> {
-  const ours = findSignature(dev);
-  const found = ours?.kind === "scoutfs" ? ours : await askBlkid(dev.name) ?? ours;
-  if (found === undefined) return;
-  const what = found.kind === "partition table"
-    ? `a partition table (${found.type})`
-    : `an existing ${found.type} superblock`;
-  throw new FsError(EINVAL, `${dev.name}: appears to contain ${what}: -f overwrites it`);
-}
-
-/** Asks blkid(8) what the device holds. Returns undefined if blkid finds nothing or cannot run. */
-async function askBlkid(
-  path: string,
-): Promise<{ kind: "filesystem" | "partition table"; type: string } | undefined> {
-  let text: string;
-  try {
-    const { stdout } = await exactCommand("blkid", ["-p", "-o", "export", path], {
-      stdin: "null",
-      stderr: "null",
-    }).output();
-    text = new TextDecoder().decode(stdout);
-  } catch (e) {
-    if (e instanceof Deno.errors.NotFound || e instanceof Deno.errors.PermissionDenied) return;
-    throw e;
-  }
-  const type = /^TYPE=(.*)$/m.exec(text)?.[1];
-  if (type !== undefined) return { kind: "filesystem", type };
-  const table = /^PTTYPE=(.*)$/m.exec(text)?.[1];
-  return table === undefined ? undefined : { kind: "partition table", type: table };
 }
 
 /**

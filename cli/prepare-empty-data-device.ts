@@ -14,6 +14,8 @@ import { printLine } from "./terminal/output.ts";
 import { referenceSize } from "./terminal/sizes.ts";
 import { blocksText, identityLines, sizeLines, summary } from "./terminal/summary.ts";
 import { openToChange } from "./terminal/devices.ts";
+import { closeImages } from "./terminal/new_key.ts";
+import { refuseSignatures } from "./terminal/signatures.ts";
 import { Refusal } from "../fs/volume/refusal.ts";
 import { printable } from "../format/text.ts";
 
@@ -46,13 +48,11 @@ function obstacles(usedBlocks: number, neededBlocks: number, data: BlockDevice |
 export const command: CommandSpec = {
   setup(c) {
     c.argument("[meta-device]", "metadata device of the volume")
-      .argument(
-        "[data-device]",
-        "the new data device; whatever it holds is lost, without a warning",
-      )
+      .argument("[data-device]", "the new data device")
       .option("-c, --check", "only say whether it could be done; DATA-DEVICE may be left out")
+      .option("-f, --force", "overwrite whatever DATA-DEVICE holds")
       .action(async (metaPath, dataPath, options) => {
-        const { check } = options;
+        const { check, force } = options;
         if (metaPath === undefined) throw new UsageError("no metadata device argument given");
         if (dataPath === undefined && !check) {
           throw new UsageError("no data device argument given");
@@ -73,8 +73,10 @@ export const command: CommandSpec = {
           throw errnoError(EINVAL);
         }
         if (found.length > 0) throw new Refusal(EINVAL, found);
+        if (data !== null && !force) await refuseSignatures(data);
         if (check) return printLine("All checks passed.");
-        writeEmptyData(data!, superBlock);
+        closeImages(data!);
+        writeEmptyData(meta, data!, superBlock);
         printLine(
           summary("Successfully initialized empty data device for scoutfs filesystem:", VALUES_AT, [
             ["meta device path", metaPath],

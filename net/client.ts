@@ -104,6 +104,8 @@ export interface ClientEnv {
    * then only closes the connection.
    */
   readonly onRejected?: (why: FsError) => void;
+  /** Returns why the client must not connect to this leader, or null if it may. */
+  readonly whyAvoid?: ((leader: Leader) => string | null) | undefined;
   /** Called when the client has closed the gate, because a server has reclaimed this mount. */
   readonly onFenced?: () => void;
 }
@@ -331,6 +333,11 @@ export class ClientConnection implements ServerLink {
     if (leader === null) return this.#attemptAfter(this.#delay);
     this.#pollReclaim();
     if (!gate.open) return this.close();
+    const whyAvoid = this.#env.whyAvoid?.(leader) ?? null;
+    if (whyAvoid !== null) {
+      this.#sayOnce(whyAvoid);
+      return this.#attemptAfter(this.#delay);
+    }
     this.#state = "connecting";
     reactor.connectTcp(leader.addr, CONNECT_TIMEOUT_MS, { keepaliveMs }).then(
       (stream) => this.#connected(stream, leader),

@@ -16,8 +16,8 @@ import type { Census } from "../../net/census.ts";
 import { isOwnHost } from "../../net/fencing/own_host.ts";
 import { NO_KEYS } from "../../net/keys/keyring.ts";
 import { DISK_HEARTBEAT_MS, NOTABLE_LAPSE_MS } from "../../net/quorum/disk_heartbeat.ts";
-import { readKeys } from "../mount/key_file.ts";
 import { withNetwork } from "../mount/network.ts";
+import { keysOfMount } from "../mount/volume_key.ts";
 import { censusOf, type Found, reportsOf, sourceOf } from "../status/gather.ts";
 import { printError } from "../terminal/output.ts";
 
@@ -104,7 +104,7 @@ async function signInCluster(
   { slots }: Census,
   suspect: Suspect,
 ): Promise<string | null> {
-  const keys = await readKeys(mount.clusterKey ?? "", BigInt(`0x${mount.fsid}`));
+  const keys = await keysOfMount(mount);
   const reports = await reportsOf(mount, slots, keys, sourceOf(mount, slots));
   for (const [i, report] of reports.entries()) {
     if (report === null) continue;

@@ -21,6 +21,7 @@ import { MountedFs } from "../../fs/mounted.ts";
 import { BlockingCalls } from "../../fs/sys/blocking_calls.ts";
 import { processFiles } from "../../fs/sys/caller_files.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
+import type { FsError } from "../../fs/io/errors.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
 import { MountWatch } from "../../fs/sys/mount_table.ts";
@@ -43,6 +44,7 @@ import { isForced } from "./umount_helper.ts";
 import { failure, runWorker, type WorkerContext } from "./worker.ts";
 import { openQueue } from "./queues.ts";
 import { healthAnswers } from "./health.ts";
+import { leaderGuard } from "./volume_key.ts";
 
 /**
  * The longest that the answer to DESTROY is delayed after the last commit, so that the mount is
@@ -65,13 +67,12 @@ function assemble(context: WorkerContext, device: () => string): Parts {
   const random = new SystemRandom();
   const metaQueue = openQueue(context, meta, "meta");
   reactor.tcpSource = memberAddress(volume.superBlock, init.options);
-  const network = guardedNetwork(context, {
-    // Give up only if no server has ever accepted this mount. Otherwise keep retrying, because the
-    // administrator can correct the keys meanwhile.
-    onRefused: ({ errno, message }) => {
-      if (link.serverTerm === 0) tell({ is: "refused", errno, message });
-    },
-  });
+  // Give up only if no server has ever accepted this mount. Otherwise keep retrying, because the
+  // administrator can correct the keys meanwhile.
+  const onRefused = ({ errno, message }: FsError): void => {
+    if (link.serverTerm === 0) tell({ is: "refused", errno, message });
+  };
+  const network = guardedNetwork(context, { onRefused });
   const link: ClientConnection = new ClientConnection({
     reactor: network,
     device: meta,
@@ -88,6 +89,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     counters,
     onHealth: healthAnswers(context, () => link.serverTerm, () => fs.trans.commitUnderWay),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
+    whyAvoid: leaderGuard(volume, init, onRefused),
     onFenced: context.onFenced,
     onRefused: (slot) => {
       if (init.options.quorumSlotNr < 0) return;

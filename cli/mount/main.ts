@@ -16,7 +16,7 @@ import { FenceDirectory } from "../../net/fencing/agents.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
 import { checkSlots, slotsOf } from "../../net/quorum/blocks.ts";
 import { checkCanBind, checkNotLed, findOwnSlot, hasOneSlot, openGuarded } from "./guard.ts";
-import { keyFilePath, readKeys } from "./key_file.ts";
+import { keyFilePath } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import { ownSlot } from "./own_slot.ts";
 import { checkNotCovered } from "./paths.ts";
@@ -26,6 +26,7 @@ import { type MountEvents, type MountParams, RunningMount } from "./running.ts";
 import { isReadOnly } from "../../fs/engine/generic_options.ts";
 import { refuseReadOnly } from "../terminal/devices.ts";
 import { checkOwnProc, protectFromMemoryPressure } from "./host.ts";
+import { keysForMount } from "./volume_key.ts";
 
 /** Mounts and serves until unmounted. Throws FsError when it could not be mounted, or failed. */
 export async function runMount(params: MountParams, events: MountEvents): Promise<void> {
@@ -46,7 +47,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
     refuseReadOnly(guarded.meta);
     if (!isReadOnly(options.vfs)) refuseReadOnly(guarded.data);
     const { fsid } = guarded.volume;
-    const keys = await readKeys(options.clusterKey, fsid);
+    const keys = await keysForMount(guarded, options);
     const records = new HostRecords(stateDir(), fsid);
     sweepDead(runtimeDir());
     FenceDirectory.removeLeftovers(runtimeDir(), fsid, records.deadMounts());

@@ -20,6 +20,8 @@ export interface NodeRecord {
   readonly meta: string;
   readonly mountpoint: string;
   readonly clusterKey: string;
+  /** Set if the mount uses the key that is stored on these devices. */
+  readonly keyDevices?: { readonly meta: string; readonly data: string };
   readonly ownSlot: OwnSlot | null;
   /** The term of the server that the mount is connected to, or 0 if it is not connected. */
   readonly serverTerm: number;

@@ -21,11 +21,12 @@ import { removeControlTree, removeRecord, safeguardsOf, writeRecord } from "./re
 import { type MountRecord, type Phase, pidNamespace } from "../../fs/live/mount_records.ts";
 import type { Scrape } from "./state.ts";
 import { writeReceipt } from "./receipt.ts";
-import type { KeyRefusal } from "../../net/keys/keyring.ts";
+import type { ClusterKey, KeyRefusal } from "../../net/keys/keyring.ts";
 import { withRefusal } from "./key_refusals.ts";
 import { type HealthSummary } from "../../net/health/summary.ts";
 import { withoutRepeats } from "../../net/log.ts";
 import { failedFenceChecks } from "./fence_checks.ts";
+import { usesVolumeKey } from "./volume_key.ts";
 
 export class Publication {
   readonly #guarded: Guarded;
@@ -56,20 +57,21 @@ export class Publication {
   }
 
   /** Writes the node record. Called before the mount looks for its cluster. */
-  joining(mountpoint: string, options: MountOptions): void {
-    const { fenceRun, fenceRunArgs } = options;
+  joining(mountpoint: string, options: MountOptions, keys: readonly ClusterKey[]): void {
+    const { fenceRun, fenceRunArgs } = options, { metaPath: meta, dataPath: data } = this.#guarded;
     this.#node = {
       name: this.#name,
       pid: Deno.pid,
       pidNamespace: pidNamespace(),
       ...this.#ids,
-      meta: this.#guarded.metaPath,
+      meta,
       mountpoint: realPath(mountpoint),
       clusterKey: options.clusterKey,
+      ...usesVolumeKey(options, keys) && { keyDevices: { meta, data } },
       ownSlot: ownSlot(options),
       serverTerm: 0,
       fencing: {
-        disks: options.fence === "scsi" ? [this.#guarded.metaPath, this.#guarded.dataPath] : null,
+        disks: options.fence === "scsi" ? [meta, data] : null,
         command: fenceRun === "" ? null : { run: fenceRun, args: fenceRunArgs },
       },
     };

@@ -59,7 +59,7 @@ export interface MountParams {
 }
 
 interface PreparedParams extends MountParams {
-  /** The keys that were read from the `cluster_key` file at the start. */
+  /** The keys that were read from the volume, or from the `cluster_key` file, at the start. */
   keys: readonly ClusterKey[];
   rid: bigint;
   /** Null without `fence=scsi`. */
@@ -158,7 +158,7 @@ export class RunningMount {
       stopRecording = keepRecording(record, this.#log);
       writingTo(
         runtimeDir(),
-        () => this.#publication.joining(this.#params.mountpoint, this.#params.options),
+        () => this.#publication.joining(this.#params.mountpoint, this.#params.options, this.#keys),
       );
       await this.#begin();
       this.#onReady();

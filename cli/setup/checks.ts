@@ -9,6 +9,7 @@ import { isLoopback } from "../../fs/io/networks.ts";
 import { closeFd } from "../../fs/sys/libc.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { formatAddr, listenSocket } from "../../fs/sys/sockets.ts";
+import { isIntact } from "../../fs/volume/key_record.ts";
 import type { FenceCommand } from "../../net/fencing/command.ts";
 import { type ClusterKey, fingerprintOf } from "../../net/keys/keyring.ts";
 import { checkFencing, checkOf, whyNotRunnable } from "../fenced/check.ts";
@@ -18,6 +19,7 @@ import { unprovenMounts } from "../fenced/was_here.ts";
 import { checkCanBind } from "../mount/guard.ts";
 import { readKeys } from "../mount/key_file.ts";
 import { withNetwork } from "../mount/network.ts";
+import { keysIn } from "../mount/volume_key.ts";
 import { statusByChild } from "../status/child.ts";
 import { type Found, reportsOf } from "../status/gather.ts";
 import { NO_METHOD, otherHosts } from "../status/fence_method.ts";
@@ -60,14 +62,19 @@ export async function examine(
       cluster = clusterOn(volume, options.fence === "scsi");
     found.push(ok(`both devices belong to the volume ${ridText(cluster.fsid)}`));
     found.push(...unstableNames([volume.meta, volume.data]).map(warning));
-    const keys = await readKeys(options.clusterKey.replace(CONFIG_DIR, dir), cluster.fsid);
+    const keys = options.clusterKey === ""
+      ? keysIn(cluster.keyRecord, cluster.fsid)
+      : await readKeys(options.clusterKey.replace(CONFIG_DIR, dir), cluster.fsid);
     const own = options.serverAddr ??
       cluster.slots.find(({ slot }) => slot === options.quorumSlotNr)?.addr;
     const isSingleHost = own !== undefined && isLoopback(own.addr) &&
       cluster.slots.length + cluster.openSlots === 1;
     if (!keys.includes(null)) {
       found.push(ok(`the cluster key has the fingerprint ${fingerprintOf(keys[0])}`));
-    } else if (!isSingleHost) found.push(warning("hosts without a cluster key can join"));
+    } else if (!isSingleHost) {
+      const isChosen = isIntact(cluster.keyRecord) && cluster.keyRecord.secret === null;
+      found.push((isChosen ? ok : warning)("hosts without a cluster key can join"));
+    }
     const running = runningMount(volume);
     if (running === undefined) {
       if (own !== undefined) found.push(ownPort(own, cluster));

@@ -3,9 +3,12 @@
  * scoutfs@ and in fstab. It also reads the state of a volume's cluster, for `scoutfs setup`.
  */
 
+import type { KeyRecord } from "../../format/key_record.ts";
+import type { FsError } from "../../fs/io/errors.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
+import { readKeyRecord } from "../../fs/volume/key_record.ts";
 import { openVolume } from "../../fs/volume/open.ts";
 import { type Census, takeCensus } from "../../net/census.ts";
 import { scoutfsEntries } from "../fsck/fstab.ts";
@@ -78,6 +81,8 @@ export const runningMount = ({ mountpoint }: Pick<Definition, "mountpoint">): Fo
 
 export interface Cluster extends Census {
   readonly fsid: bigint;
+  /** The record of the volume's own key: null if it has none, and an error if that is unknown. */
+  readonly keyRecord: KeyRecord | null | FsError;
 }
 
 /**
@@ -92,5 +97,6 @@ export function clusterOn(named: Pick<Definition, "meta" | "data">, reserves: bo
   const { fsid } = openVolume(meta, data);
   refuseReadOnly(meta);
   if (reserves) [meta, data].forEach(sharedDisk);
-  return { ...takeCensus(meta, fsid, new SystemRandom()), fsid };
+  const keyRecord = readKeyRecord(meta, () => data, fsid);
+  return { ...takeCensus(meta, fsid, new SystemRandom()), fsid, keyRecord };
 }

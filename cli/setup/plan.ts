@@ -33,6 +33,7 @@ import { type Membership, membershipOf } from "./membership.ts";
 import { propertyOf } from "./systemd.ts";
 
 const KEY_FILE = "cluster.key";
+const KEY_OPTION = `cluster_key=${CONFIG_DIR}/${KEY_FILE}`;
 const SINGLE_HOST = "the volume is for one host; `scoutfs change-quorum-config` lets others join";
 
 export interface Arguments {
@@ -79,12 +80,14 @@ export function planOf(args: Arguments): Plan {
   }
   const cluster = clusterOn({ meta, data }, args.fence === "scsi");
   const membership = membershipOf(args.address && plain(args.address), cluster);
-  const { own, isSingleHost } = membership, options = optionsOf(args, membership);
+  const source = `${CONFIG_DIR}/${name}.conf`, { own, isSingleHost } = membership;
+  const hasKeyFile = !isSingleHost && needsKeyFile(args, source, cluster);
+  const options = optionsOf(args, membership, hasKeyFile);
   if (isSingleHost && args.controller !== undefined) {
     throw invalidValue(`--controller is of no use, since ${SINGLE_HOST}`);
   }
   const volume = {
-    source: `${CONFIG_DIR}/${name}.conf`,
+    source,
     unit: `scoutfs@${name}`,
     meta,
     data,
@@ -101,7 +104,7 @@ export function planOf(args: Arguments): Plan {
   const others = cluster.slots.filter(({ addr }) => addr.addr !== own.addr);
   const isFirst = cluster.mounts.length === 0 &&
     others.every(({ events }) => events[QUORUM_EVENT_BEGIN].rid === 0n);
-  const files = [...isSingleHost ? [] : [...newKey(isFirst), ...ipmiFiles(args)], {
+  const files = [...hasKeyFile ? newKey(isFirst) : [], ...isSingleHost ? [] : ipmiFiles(args), {
     name: `${name}.conf`,
     text: confText(volume),
     mode: 0o644,
@@ -137,15 +140,25 @@ function plain(value: string, forbidden = /[\s,"'\\\p{C}]/u): string {
   throw invalidValue(`${value}: setup cannot write a value with ${JSON.stringify(found)} in it`);
 }
 
-function optionsOf(args: Arguments, membership: Membership): string {
+/**
+ * Whether the mount is to use KEY_FILE. A volume with a record of its own key needs no file. But a
+ * host that already uses the file keeps it, or else it would no longer agree with the other hosts.
+ */
+function needsKeyFile({ options = [] }: Arguments, source: string, cluster: Cluster): boolean {
+  if (/(^|,)cluster_key=/.test(options.join())) return false;
+  const old = definedVolumes().find((volume) => volume.source === source)?.options ?? "";
+  return cluster.keyRecord === null || old.split(",").includes(KEY_OPTION);
+}
+
+function optionsOf(args: Arguments, membership: Membership, hasKeyFile: boolean): string {
   const further = args.options ?? [];
   const [taken] =
-    /(?<=^|,)(metadev_path|server_addr|quorum_slot_nr|cluster_key|assume_fenced|fence_run(_args)?)(?=[=,]|$)/
+    /(?<=^|,)(metadev_path|server_addr|quorum_slot_nr|assume_fenced|fence_run(_args)?)(?=[=,]|$)/
       .exec(further.join()) ?? [];
   if (taken !== undefined) throw new UsageError(`--options cannot have ${taken}`);
   const options = [
     membership.option,
-    ...membership.isSingleHost ? [] : [`cluster_key=${CONFIG_DIR}/${KEY_FILE}`],
+    ...hasKeyFile ? [KEY_OPTION] : [],
     // A single host has nobody to run a fence command for.
     ...fenceOptions(args).filter((word) =>
       !membership.isSingleHost || !word.startsWith("fence_run")

@@ -24,10 +24,10 @@ import { type ClusterKey, fingerprintOf, NO_KEYS } from "../../net/keys/keyring.
 import type { Leader } from "../../net/quorum/leader.ts";
 import { askLeader, type Report } from "../../net/quorum/report.ts";
 import { controlDir } from "../mount/control_tree.ts";
-import { readKeys } from "../mount/key_file.ts";
 import { recentRefusals } from "../mount/key_refusals.ts";
 import { withNetwork } from "../mount/network.ts";
 import { type NodeRecord, nodeRecords } from "../mount/node_record.ts";
+import { keysOfMount } from "../mount/volume_key.ts";
 import { type KnownDamage, knownDamage } from "./damage.ts";
 import type { Facts, LocalMount } from "./verdict.ts";
 import { ridText } from "../../format/mount_name.ts";
@@ -35,6 +35,7 @@ import { type Ipv4Addr } from "../../fs/io/env.ts";
 import { failedFenceChecks } from "../mount/fence_checks.ts";
 import { fenceMethodOf } from "./fence_method.ts";
 import { localDiskProblems } from "./local_disks.ts";
+import { whyAnybodyJoins } from "./anybody_joins.ts";
 
 /**
  * A mount on this host. The fields from the node record are optional, because mounts of older
@@ -43,7 +44,7 @@ import { localDiskProblems } from "./local_disks.ts";
 export type Found =
   & LocalMount
   & Pick<NodeRecord, "meta">
-  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing" | "keyRefusals">>
+  & Partial<Pick<NodeRecord, "clusterKey" | "keyDevices" | "ownSlot" | "fencing" | "keyRefusals">>
   & Partial<Pick<MountRecord, "pid" | "device" | "source">>
   & Partial<Pick<ModuleMount, "controlDir" | "data">>;
 
@@ -112,7 +113,7 @@ function lostAddress({ rid }: Found, { slots }: Census): string[] {
  */
 export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
   const { leader, mounts, slots } = censusOf(mount, onRead), source = sourceOf(mount, slots);
-  const keys = await readKeys(mount.clusterKey ?? "", BigInt(`0x${mount.fsid}`));
+  const keys = await keysOfMount(mount);
   const report = leader === null ? null : (await reportsOf(mount, [leader], keys, source))[0];
   onRead();
   const unheard = await unheardMembers(mount, mounts, report, keys, source);
@@ -139,6 +140,7 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
       ...mount.controlDir === undefined ? localDiskProblems() : [],
     ],
     keys: keys.map(fingerprintOf),
+    whyAnybodyJoins: whyAnybodyJoins(mount, census, keys),
     keyRefusals: recentRefusals(mount.keyRefusals),
   };
 }

@@ -3,8 +3,9 @@
  * prints.
  *
  * Invariant: the status is "ok" only if the leader's server has started, this host's mount is
- * connected to it, every member is mounted, the leader has no concern about any node, and no damage
- * is known. `leader.answers` and `unwatched` show what could not be checked.
+ * connected to it, every member is mounted, the leader has no concern about any node, no damage is
+ * known, and strangers cannot join unless that was chosen. `leader.answers` and `unwatched` show
+ * what could not be checked.
  */
 
 import { ipv4Text } from "../../format/block.ts";
@@ -56,8 +57,10 @@ export interface Facts {
   readonly census: Census;
   readonly report: Report | null;
   readonly leaderSilentSecs: number | null;
-  /** Fingerprints of the keys in this mount's file. */
+  /** Fingerprints of this mount's keys. */
   readonly keys?: readonly string[];
+  /** Set if hosts without a key can join, although the administrator has not chosen that. */
+  readonly whyAnybodyJoins?: string | null;
   readonly keyRefusals?: readonly KeyRefusal[];
   readonly damage?: KnownDamage | null;
   /** Why the record of damage could not be read. */
@@ -410,6 +413,7 @@ function warningsOf(facts: Facts, { leader, members, clients, concerns }: Findin
     ...concerns.filter((c) => !isCritical(c, mount.rid)).map(concernText),
     ...risksOf(facts),
   );
+  if (facts.whyAnybodyJoins) warnings.push(facts.whyAnybodyJoins);
   if (mount.phase === "leaving") warnings.push("this mount is leaving the cluster");
   if (facts.isDetached) {
     warnings.push("the volume is unmounted here, but a program or a container still holds it");

@@ -12,6 +12,7 @@ import { printError } from "./output.ts";
 
 const PERMISSIONS = ["ffi", "read", "write", "env", "run", "sys", "net"] as const;
 const DEVICE_COMMANDS = [
+  "change-cluster-key",
   "change-format-version",
   "change-quorum-config",
   "fsck",

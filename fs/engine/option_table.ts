@@ -230,7 +230,7 @@ export const OPTION_TABLE: readonly OptionRow[] = [
   {
     name: "cluster_key",
     value: "FILE",
-    help: "keys by which the mounts of a cluster authenticate every message",
+    help: "keys that authenticate the cluster's messages (default: the key on the volume)",
     parse: (text) => ({ clusterKey: matching("cluster_key", text, /./s, "the path of a file") }),
   },
   number(

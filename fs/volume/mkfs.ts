@@ -1,11 +1,11 @@
 /**
  * Creates a filesystem (disk-format §17.1), for `scoutfs mkfs`. Given the same ids and time, it
- * writes exactly the same bytes as the reference implementation. The ids and the time are
- * parameters: nothing here draws random numbers or reads a clock.
+ * writes exactly the same bytes as the reference implementation, and adds only the cluster key. The
+ * ids, the key and the time are parameters: nothing here draws random numbers or reads a clock.
  *
  * First the signatures of the devices' previous contents are wiped (wipe.ts). Then only the blocks
- * that disk-format §17.1 lists are written, each in full. The metadata super block comes last,
- * after everything that it refers to has been flushed, so a volume exists either completely or not
+ * that disk-format §17.1 lists, and the key's, are written, each in full. The metadata super block
+ * comes last, after everything else has been flushed, so a volume exists either completely or not
  * at all.
  */
 
@@ -50,11 +50,13 @@ import { EINVAL } from "../../format/errno.ts";
 import { keyBucket } from "../../format/hash.ts";
 import { Inode, inodeKey, metaSeqKey } from "../../format/items.ts";
 import type { Key } from "../../format/key.ts";
+import type { KeyRecord } from "../../format/key_record.ts";
 import { SuperBlock } from "../../format/super.ts";
 import type { Device } from "../io/device.ts";
 import { assert, FsError } from "../io/errors.ts";
 import { wipeSignatures } from "./wipe.ts";
 import { checkDeviceLimit } from "./device_limit.ts";
+import { writeKeyRecord } from "./key_record.ts";
 
 /** The number of blocks in the server's first avail list: 64 MiB. */
 const SERVER_AVAIL_BLOCKS = 1024;
@@ -104,6 +106,8 @@ export interface MkfsParams {
   openSlots?: number;
   /** The value of the volume option `data_alloc_zone_blocks`. If absent, the option stays unset. */
   dataAllocZoneBlocks?: number;
+  /** The volume's cluster key, which the reference implementation does not write. */
+  keyRecord?: KeyRecord;
 }
 
 export interface NewFilesystem {
@@ -171,6 +175,7 @@ export function makeFilesystem(meta: Device, data: Device, params: MkfsParams): 
     meta.write(sm, (QUORUM_BLKNO + i) * SM_SIZE);
   }
   meta.flush();
+  if (params.keyRecord !== undefined) writeKeyRecord(meta, data, fsid, params.keyRecord);
 
   const superBytes = data.allocBuffer(SM_SIZE);
   const sb = SuperBlock.at(superBytes);

@@ -1,7 +1,7 @@
 /**
  * Changes the super blocks of an unmounted volume (disk-format §17.2–17.4), for the commands
  * `change-format-version`, `change-quorum-config` and `prepare-empty-data-device`. Everything is
- * checked before the first write, and each write is a single block.
+ * checked before the first write, and each super block is written at once.
  */
 
 import {
@@ -26,9 +26,11 @@ import type { Random } from "../io/env.ts";
 import { FsError } from "../io/errors.ts";
 import { BlockCache } from "../trees/block_cache.ts";
 import { forEachLogTree } from "../trees/forest.ts";
+import { isIntact, readKeyCopy, writeKeyCopy } from "./key_record.ts";
 import type { QuorumSlotSetting } from "./mkfs.ts";
 import { readSuperBlock } from "./open.ts";
 import { Refusal } from "./refusal.ts";
+import { wipeSignatures } from "./wipe.ts";
 
 /**
  * The header seq of a super block that an offline command writes. This is not `SuperBlock.seq`, the
@@ -157,12 +159,14 @@ export function checkEmptyData(meta: Device, random: Random): EmptyData {
 }
 
 /**
- * Makes `data` the empty data device of the volume that `metaSuper` describes. Only its super block
- * is written, whatever the device held.
+ * Makes `data` the empty data device of the volume on `meta`. Wipes the signatures of what the
+ * device held, and writes its copy of the cluster key and then its super block.
  */
-export function writeEmptyData(data: Device, metaSuper: SuperBlock): void {
+export function writeEmptyData(meta: Device, data: Device, metaSuper: SuperBlock): void {
   const sb = SuperBlock.alloc();
-  const { hdr } = metaSuper;
+  const { hdr } = metaSuper, key = readKeyCopy(meta, "meta", hdr.fsid);
+  wipeSignatures(data, metaSuper.totalDataBlocks * SM_SIZE);
+  if (isIntact(key)) writeKeyCopy(data, "data", hdr.fsid, key);
   sb.hdr.magic = MAGIC_SUPER;
   sb.hdr.fsid = hdr.fsid;
   sb.hdr.blkno = SUPER_BLKNO;

@@ -1,6 +1,6 @@
 /**
  * Recognizes filesystems, volume managers and partition tables by their magic bytes, so that
- * commands such as `mkfs` do not overwrite them by accident. `mkfs` also asks blkid(8), if that is
+ * commands such as `mkfs` do not overwrite them by accident. They also ask blkid(8), if that is
  * installed.
  */
 

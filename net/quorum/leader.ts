@@ -16,6 +16,8 @@ export interface Leader {
   readonly addr: Ipv4Addr;
   readonly term: number;
   readonly rid: bigint;
+  /** Whether the mount that now listens at `addr` promises disk heartbeats (cluster §32.12). */
+  readonly hasDiskHeartbeat: boolean;
 }
 
 /**
@@ -37,7 +39,7 @@ export function findLeader(
     const record = blocks.readSlot(slot);
     const { term, rid } = record.events[QUORUM_EVENT_ELECT];
     if (mayLead(record) && (best === null || term > best.term)) {
-      best = { slot, addr: slots[slot]!, term, rid };
+      best = { slot, addr: slots[slot]!, term, rid, hasDiskHeartbeat: record.hasDiskHeartbeat };
     }
   }
   return best;

@@ -68,7 +68,10 @@ Deno.test("metadump and metarestore: a volume there and back, and what is refuse
 
     const over = scoutfs(dir, "metarestore", "dump", "meta2");
     assert.equal(over.code, 1);
-    assert.match(over.err, /^meta2: appears to contain a ScoutFS filesystem: -f overwrites it\n/);
+    assert.match(
+      over.err,
+      /^meta2: appears to contain an existing ScoutFS superblock: -f overwrites it\n/,
+    );
     assert.equal(scoutfs(dir, "metarestore", "-f", "dump", "meta2").code, 0);
 
     const bytes = Deno.readFileSync(`${dir}/dump`);

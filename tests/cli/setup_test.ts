@@ -29,6 +29,9 @@ const FIRST = String.raw`
   refused 'would fail: no session' meta data vol --fence-args wrong
   refused 'cannot have assume_fenced' meta data vol -o noatime,assume_fenced
   refused 'whole SCSI disk' meta data vol --fence scsi
+  unchanged setup -n meta data vol; grep 'ok: the cluster key' said; [ $(grep -c 'cluster[.]key' said) = 0 ]
+  # As on a volume of version 0.5, which has no key of its own.
+  dd if=/dev/zero of=meta bs=4k count=1 conv=notrunc; dd if=/dev/zero of=data bs=4k seek=18 count=1 conv=notrunc
   unchanged setup -n meta data vol; grep -x 'would write /etc/scoutfs/cluster.key' said
 
   setup meta data vol
@@ -42,7 +45,8 @@ const FIRST = String.raw`
   refused 'is a loopback address' meta2 data2 second
   refused 'vol.conf is of another volume.*--name' meta2 data2 second/vol --force
   refused 'slot has the address 127.0.0.1: .*change-quorum-config' meta data vol --force -a 127.0.0.9:$PORT
-  setup meta data vol -o noatime --force; grep noatime /etc/scoutfs/vol.conf
+  scoutfs change-cluster-key --add meta data
+  setup meta data vol -o noatime --force; grep 'cluster_key=.*noatime' /etc/scoutfs/vol.conf
   [ "$(cat /etc/scoutfs/cluster.key)" = "$key" ]
 
   echo "$PWD/data /by/hand scoutfs metadev_path=$PWD/meta,quorum_slot_nr=1,_netdev 0 0" >/etc/fstab

@@ -45,7 +45,10 @@ hostsTest("mounts without the key are refused; keys change while mounted", {
   const member = (host: TestHost) => `server_addr=${host.addr}:${port}`;
   for (const host of [a, b]) await host.mount(`${member(host)},${keys(host, KEY)}`);
   const before = membership(a);
-  for (const options of ["rw", keys(c, NEXT), `${member(c)},${keys(c, NEXT)}`]) {
+  // With "rw" alone, the mount offers the volume's key, which these members do not use.
+  const strangers = [["rw", "none", NEXT], ["rw", NEXT], [member(c), NEXT], ["rw"]];
+  for (const [role, ...lines] of strangers) {
+    const options = lines.length === 0 ? role : `${role},${keys(c, ...lines)}`;
     const { code, err } = await c.tryMount(options);
     assert.equal(code, 1, err);
     assert.match(err, /^the server at \S+ refuses this mount: .*\nscoutfs: mount failed: .*\n$/);

@@ -27,6 +27,7 @@ const tests = [...Deno.readDirSync(new URL("tests/mount", root))]
 /** Ours alone, or older than the reference's. */
 const OURS = [
   "archive",
+  "change-cluster-key",
   "mount",
   "fsck",
   "fenced",

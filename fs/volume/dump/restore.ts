@@ -7,9 +7,11 @@
 import { LG_SIZE, SM_SIZE, SUPER_BLKNO } from "../../../format/constants.ts";
 import { sealBlock } from "../../../format/crc32c.ts";
 import { EINVAL } from "../../../format/errno.ts";
+import type { KeyRecord } from "../../../format/key_record.ts";
 import { SuperBlock } from "../../../format/super.ts";
 import type { Device } from "../../io/device.ts";
 import { FsError } from "../../io/errors.ts";
+import { writeKeyCopy } from "../key_record.ts";
 import { DumpError, type DumpReader, SMALL_DATA } from "./dump_file.ts";
 
 export interface RestoreTargets {
@@ -19,6 +21,8 @@ export interface RestoreTargets {
    * block, it is derived from the metadata device's super block.
    */
   readonly data?: Device;
+  /** The cluster key for the restored volume, since a dump holds none. */
+  readonly keyRecord?: KeyRecord | undefined;
 }
 
 const SUPER_OFF = SUPER_BLKNO * SM_SIZE;
@@ -33,7 +37,7 @@ export function restoreVolume(
   to: RestoreTargets,
   onBlock?: (blocks: number) => void,
 ): number {
-  const { metaBytes, dataBytes } = reader.header;
+  const { fsid, metaBytes, dataBytes } = reader.header;
   mustHold(to.meta, metaBytes);
   if (to.data !== undefined) mustHold(to.data, dataBytes);
   wipe(to.meta);
@@ -58,6 +62,10 @@ export function restoreVolume(
   });
   if (metaSuper === undefined) throw new DumpError("the metadata dump holds no super block");
   to.meta.flush();
+  if (to.keyRecord !== undefined) {
+    if (to.data !== undefined) writeKeyCopy(to.data, "data", fsid, to.keyRecord);
+    writeKeyCopy(to.meta, "meta", fsid, to.keyRecord);
+  }
   if (to.data !== undefined) writeSuper(to.data, dataSuper ?? dataSuperOf(metaSuper));
   writeSuper(to.meta, metaSuper);
   return pieces;

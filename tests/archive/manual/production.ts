@@ -36,12 +36,12 @@ async function examine(host: Host): Promise<void> {
     /^warning: fencing 10.77.0.1 would fail .*ipmitool/m,
   );
   await host.sh("chmod +x /usr/local/bin/ipmitool; scoutfs fenced --check; scoutfs status");
-  await host.sh(
-    "systemctl stop scoutfs-past scoutfs-archive scoutfs@vol; rm /etc/scoutfs/cluster.key",
+  await host.sh("systemctl stop scoutfs-past scoutfs-archive scoutfs@vol");
+  await host.sh("umask 077; seq -s. 30 >/root/key");
+  assert.match(
+    await host.sh(`! ${setup} --force -o cluster_key=/root/key 2>&1`),
+    /it has another key.*nothing was changed/,
   );
-  assert.match(await host.sh(`! ${setup} 2>&1`), /copy the key from another host/);
-  await host.sh("umask 077; seq -s. 30 >/etc/scoutfs/cluster.key");
-  assert.match(await host.sh(`! ${setup} 2>&1`), /it has another key.*nothing was changed/);
 }
 
 Deno.test("three hosts go into production by the manual, and come back after a power cut", () =>
