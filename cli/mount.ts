@@ -15,7 +15,6 @@ import { pause } from "../fs/sys/pause.ts";
 import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/programs.ts";
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
-import { requestTimeoutWarning } from "../fs/fuse/connection_limits.ts";
 import { foregroundLog } from "./daemon/log.ts";
 import { toSyslog } from "./daemon/syslog.ts";
 import { noteFailure } from "./mount/failure_note.ts";
@@ -165,11 +164,7 @@ async function startChild(): Promise<void> {
   }
   clearTimeout(waiting);
   const [line = ""] = said.split("\n");
-  if (line === "ready") {
-    const warning = requestTimeoutWarning();
-    if (warning !== null) printError(`scoutfs: ${warning}`);
-    Deno.exit(0);
-  }
+  if (line === "ready") Deno.exit(0);
   // Wait for the child to exit, because our caller may kill leftover processes or mount again.
   await Promise.race([child.status, pause(PATIENCE_MS)]);
   const [, errno, message] = /^error (\d+) (.*)$/.exec(line) ?? [];

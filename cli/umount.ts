@@ -5,13 +5,15 @@
  * record in the runtime directory.
  */
 
-import { EBUSY, EIO, strerror } from "../format/errno.ts";
+import { EBUSY, EIO, EPERM, strerror } from "../format/errno.ts";
 import { textOfBytes } from "../format/text.ts";
 import { HIDDEN_NAME } from "../fs/fuse/hidden_tree.ts";
 import { unmountPath } from "../fs/fuse/mount.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { runtimeDir } from "../fs/sys/host_dirs.ts";
 import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "../fs/sys/libc.ts";
+import { isOurs, mountAt } from "../fs/sys/mount_table.ts";
+import { realPath } from "../fs/sys/paths.ts";
 import { controlDir } from "./mount/control_tree.ts";
 import { pause, pauseUntil } from "../fs/sys/pause.ts";
 import { stillInUse } from "./mount/record.ts";
@@ -35,11 +37,47 @@ export const command: CommandSpec = {
       .option("-l, --lazy", "detach at once; the mount ends when its last user has")
       .action(async (given, { force = false, lazy = false }) => {
         if (given === undefined) throw new UsageError("must provide a mount point");
-        const why = await unmount(scoutfsAt(given).target, { force, lazy });
+        const ending = force ? await endingMountAt(given) : undefined;
+        const why = ending === undefined
+          ? await unmount(scoutfsAt(given).target, { force, lazy })
+          : await kill(ending);
         if (why !== null) throw new FsError(why.includes("busy") ? EBUSY : EIO, why);
       });
   },
 };
+
+/**
+ * Finds a mount that has left the mount point, and has not made its last commit. umount(8) waits for that
+ * commit, but the mount is no longer in the mount table, so `umount -f` cannot find it.
+ */
+async function endingMountAt(given: string): Promise<MountRecord | undefined> {
+  const path = realPath(given.replace(/(?<=.)\/+$/, ""));
+  if (isOurs(mountAt(path))) return undefined;
+  for (const record of liveRecords(runtimeDir())) {
+    const isUncommitted = record.phase === "serving" || record.phase === "unmounted";
+    if (record.mountpoint !== path || !isUncommitted) continue;
+    if (await stillInUse(record) === null) return record;
+  }
+  return undefined;
+}
+
+function kill(record: MountRecord): Promise<string | null> {
+  try {
+    Deno.kill(record.pid, "SIGKILL");
+  } catch (e) {
+    if (e instanceof Deno.errors.PermissionDenied) {
+      throw new FsError(EPERM, `process ${record.pid}: ${strerror(EPERM)}`);
+    }
+    if (!(e instanceof Deno.errors.NotFound)) throw e; // It has ended meanwhile.
+  }
+  return untilGone(record);
+}
+
+/** Waits for the mount's process to end. Returns null, or a message if it does not. */
+async function untilGone(record: MountRecord): Promise<string | null> {
+  await pauseUntil(() => current(record) === undefined, NOTICE_MS);
+  return current(record) === undefined ? null : `process ${record.pid} has not ended`;
+}
 
 /** Unmounts `path`. Returns null on success, and otherwise the reason for the failure. */
 async function unmount(
@@ -53,8 +91,7 @@ async function unmount(
       // A forced unmount aborts the connection even if the mount is busy. The mount then detaches
       // itself.
       if (why !== null && !why.includes("busy")) return why;
-      await pauseUntil(() => current(record) === undefined, NOTICE_MS);
-      return current(record) === undefined ? null : `process ${record.pid} has not ended`;
+      return await untilGone(record);
     });
   }
   if (how.force || how.lazy) return await unmountPath(path, how);

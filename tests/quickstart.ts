@@ -4,6 +4,7 @@
  * writes more than the device holds, unmounts, and checks that nothing is left.
  */
 
+import { whyNoLoops } from "./helpers/needs.ts";
 import { ensurePackages, MOUNT_PACKAGES } from "./setup.ts";
 
 const SCOUTFS = new URL("../scoutfs.ts", import.meta.url).pathname;
@@ -54,6 +55,8 @@ interface Entry {
 
 if (Deno.uid() !== 0) fail("mounting needs root");
 ensurePackages(MOUNT_PACKAGES);
+// Most containers have no loop devices. This volume is thrown away, so it needs no `sync`.
+if (whyNoLoops() !== null) Deno.env.set("SCOUTFS_LOOP", "0");
 const interruption = new AbortController();
 for (const name of INTERRUPTS.keys()) Deno.addSignalListener(name, () => interrupt(name));
 const start = performance.now();

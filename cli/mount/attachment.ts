@@ -20,8 +20,9 @@ import { copiesOf, type Copy, describeHolders } from "./holders.ts";
 import { noteForRestart } from "./restart_note.ts";
 import { writeBack } from "./host_shutdown.ts";
 import { pause, pauseUntil } from "../../fs/sys/pause.ts";
-import { announceToUmount } from "./umount_helper.ts";
+import { announceToUmount, whyNoUmountHelper } from "./umount_helper.ts";
 import { Watchdog } from "./watchdog.ts";
+import { checkWithoutDevice, isLoopDeclined } from "./without_device.ts";
 
 /** The interval at which `#follow` checks where the filesystem is mounted. */
 const FOLLOW_MS = 500;
@@ -76,6 +77,7 @@ export class Attachment {
   async mount(mountpoint: string, options: readonly string[]): Promise<KernelMount> {
     await removeDeadMount(mountpoint);
     const source = this.#chooseSource(), { blockDevice } = this;
+    if (!blockDevice) checkWithoutDevice(this.#events.log);
     const readOnly = isReadOnly(options);
     const kernel = this.#kernel = kernelMount({
       mountpoint,
@@ -101,11 +103,13 @@ export class Attachment {
     const { blockDevice, data, dataPath, metaPath } = this.#guarded;
     const isKept = blockDevice && keptByDeadMounts(metaPath).includes(deviceNumber(data));
     if (isKept) this.#events.log("programs still hold a dead mount of this volume, and get errors");
+    // Only root can mount a block device.
+    if (Deno.uid() !== 0) return blockDevice ? data.name : dataPath;
     if (blockDevice && !isKept) {
       this.blockDevice = true;
       return data.name;
     }
-    this.#loop = mayUseLoop() ? attachLoop(dataPath) : null;
+    this.#loop = isLoopDeclined() ? null : attachLoop(dataPath);
     this.blockDevice = this.#loop !== null;
     return this.#loop?.path ?? dataPath;
   }
@@ -127,10 +131,11 @@ export class Attachment {
   async served(kernel: KernelMount): Promise<void> {
     kernel.tune();
     void this.#follow(kernel);
-    if (this.blockDevice) return;
+    if (this.blockDevice || whyNoUmountHelper() !== null) return;
     const why = await announceToUmount(kernel);
-    const umount = why === null ? "" : `, and umount does not wait (${why}): use scoutfs umount`;
-    this.#events.log(`warning: no loop device: sync does not reach this mount${umount}`);
+    if (why !== null) {
+      this.#events.log(`warning: umount does not wait (${why}): use scoutfs umount`);
+    }
   }
 
   /**
@@ -226,6 +231,3 @@ export class Attachment {
     }
   }
 }
-
-/** Only root may mount a loop device. SCOUTFS_LOOP=0 is for hosts without a spare loop device. */
-const mayUseLoop = (): boolean => Deno.uid() === 0 && Deno.env.get("SCOUTFS_LOOP") !== "0";

@@ -12,6 +12,14 @@ import { runTool } from "../../fs/sys/programs.ts";
 
 export const UMOUNT_HELPER = "umount.fuse.scoutfs";
 
+/** Returns the reason why umount(8) cannot be made to call our helper, or null. */
+export function whyNoUmountHelper(): string | null {
+  if (Deno.uid() !== 0) return "not root";
+  return exists(`/sbin/${UMOUNT_HELPER}`)
+    ? null
+    : "`scoutfs install-mount-helper` has not been run";
+}
+
 /**
  * Arranges for umount(8) to call our helper. Returns null on success, and otherwise the reason.
  *
@@ -22,8 +30,6 @@ export const UMOUNT_HELPER = "umount.fuse.scoutfs";
 export async function announceToUmount(
   { source, mountpoint }: KernelMount,
 ): Promise<string | null> {
-  if (!exists(`/sbin/${UMOUNT_HELPER}`)) return `/sbin/${UMOUNT_HELPER} is not installed`;
-  if (Deno.uid() !== 0) return "not root";
   const pretend = ["--fake", "--internal-only", "--no-canonicalize"];
   return await runTool("mount", [...pretend, "-tfuse.scoutfs", "-ox-scoutfs", source, mountpoint]);
 }

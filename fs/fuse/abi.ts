@@ -92,6 +92,7 @@ const HAS_IOCTL_DIR = 1 << 11;
 const DO_READDIRPLUS = 1 << 13;
 const READDIRPLUS_AUTO = 1 << 14;
 export const ASYNC_DIO = 1 << 15;
+export const WRITEBACK_CACHE = 1 << 16;
 const PARALLEL_DIROPS = 1 << 18;
 const POSIX_ACL = 1 << 20;
 export const MAX_PAGES = 1 << 22;

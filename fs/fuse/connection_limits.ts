@@ -1,9 +1,10 @@
 /**
  * Requests that wait for offline data can hit two of the kernel's limits on a FUSE connection. This
- * file raises the limit on the number of background requests, and warns of a limit on the time that
+ * file raises the limit on the number of background requests, and refuses a limit on the time that
  * a request may take.
  */
 
+import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
 import { cString, libc, sysError } from "../sys/libc.ts";
 import { openControlFile } from "./abort.ts";
@@ -43,14 +44,17 @@ export function backgroundLimit(
   };
 }
 
-/** Returns a warning if the kernel (6.15 or newer) limits the time of a request, or else null. */
-export function requestTimeoutWarning(): string | null {
+/** Throws EINVAL if the kernel (6.15 or newer) limits the time of a request. */
+export function checkRequestTimeout(): void {
   const set = ["default_request_timeout", "max_request_timeout"]
     .map((name) => ({ name, seconds: sysctl(name) })).filter(({ seconds }) => seconds > 0);
-  if (set.length === 0) return null;
+  if (set.length === 0) return;
   const seconds = Math.min(...set.map((s) => s.seconds));
-  return `warning: the kernel aborts this mount when a program waits ${seconds} s for offline ` +
-    `data; run sysctl ${set.map((s) => `fs.fuse.${s.name}=0`).join(" ")} and mount again`;
+  throw new FsError(
+    EINVAL,
+    `the kernel would abort this mount when a program waits ${seconds} s for offline data or for ` +
+      `the cluster; run sysctl ${set.map((s) => `fs.fuse.${s.name}=0`).join(" ")} and mount again`,
+  );
 }
 
 function sysctl(name: string): number {

@@ -75,6 +75,8 @@ export interface Front {
   readonly isPending: (ino: number) => boolean;
   /** Resolves when the kernel has no more dirty pages to send us. Await this at DESTROY. */
   readonly drained: () => Promise<void>;
+  /** Does what sync(2) asks for, on a mount to which the kernel sends no SYNCFS. */
+  readonly commitAll: () => Promise<void>;
 }
 
 export function assembleFront(parts: FrontParts): Front {
@@ -108,7 +110,15 @@ export function assembleFront(parts: FrontParts): Front {
     onInterrupt,
     isPending: (ino) => pending.has(ino),
     drained: () => context.cache.allReleased(),
+    commitAll: () => commitAll(context),
   };
+}
+
+async function commitAll({ fs, cache, times }: ServeContext): Promise<void> {
+  await cache.queuedWriteOuts();
+  await times.flush();
+  // Do not join an empty commit, which may be waiting for a server.
+  if (!fs.trans.nothingToCommit) await fs.trans.sync();
 }
 
 function contextOf(parts: FrontParts): ServeContext {

@@ -65,7 +65,7 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   handlers[abi.FSYNC] = (req) => until(req, context.sizes.announce(req.ino, fs.sync(req.ino)));
   const syncedAll: Handler = (req) => context.times.flush().then(() => synced(req));
   // fsync(2) of the root directory also stores the pending access times, because it stands in for
-  // sync(2) on mounts that sync(2) does not reach. fdatasync(2) does not store them.
+  // syncfs(2) on mounts that it does not reach. fdatasync(2) does not store them.
   handlers[abi.FSYNCDIR] = (req) => {
     if (req.ino !== abi.ROOT_NODE) return synced(req);
     const sync = (req.u32(8) & FSYNC_FDATASYNC) === 0 ? syncedAll : synced;

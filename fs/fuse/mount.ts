@@ -9,8 +9,11 @@
 import { statfs } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { EBUSY, EIO, ENODEV, ENOENT, EPERM, strerror } from "../../format/errno.ts";
+import { O_PATH } from "../../format/linux.ts";
+import { textOfBytes } from "../../format/text.ts";
 import { mountFlags, securityOptions } from "../engine/generic_options.ts";
 import { FsError } from "../io/errors.ts";
+import { runtimeDir } from "../sys/host_dirs.ts";
 import {
   closeFd,
   cString,
@@ -32,10 +35,18 @@ import {
 } from "../sys/mount_table.ts";
 import { realPath, resolvePath, runtimePath } from "../sys/paths.ts";
 import { runTool } from "../sys/programs.ts";
+import { checkRequestTimeout } from "./connection_limits.ts";
 import { readLimitOptions } from "./init.ts";
 import { openLibfuse, sessionMount } from "./libfuse.ts";
 
-const MS_RDONLY = 1;
+const { symbols: calls } = Deno.dlopen("libc.so.6", {
+  umount2: { parameters: ["buffer", "i32"], result: "i32" },
+  mkdtemp: { parameters: ["buffer"], result: "pointer" },
+  rmdir: { parameters: ["buffer"], result: "i32" },
+});
+
+const MS_RDONLY = 1, MS_LAZYTIME = 1 << 25;
+const MNT_DETACH = 2;
 
 export interface MountRequest {
   mountpoint: string;
@@ -44,7 +55,7 @@ export interface MountRequest {
   /**
    * The part of the type after `fuse.`. Commands treat only the default, `scoutfs`, as a volume.
    */
-  subtype?: "scoutfs" | "scoutfs-past";
+  subtype?: "scoutfs" | "scoutfs-past" | "scoutfs-sync";
   /**
    * True to mount with the type `fuseblk`. The kernel then forwards umount to us (and sync, from
    * Linux 6.18 on), and waits for our answer.
@@ -80,6 +91,7 @@ export function checkFuse(): void {
     throw new FsError(code, `/dev/fuse: ${strerror(code)}${hint === "" ? "" : ` (${hint})`}`);
   }
   libc.close(fd);
+  checkRequestTimeout();
   if (Deno.uid() === 0) return;
   openLibfuse();
   if (!usersMayAllowOthers()) {
@@ -207,19 +219,63 @@ export class KernelMount implements MountIdentity {
 /** Mounts, or throws FsError. Calls on the filesystem then block until `fd` is served. */
 export function kernelMount(request: MountRequest): KernelMount {
   const mountpoint = resolvePath(request.mountpoint);
-  const fd = Deno.uid() === 0
-    ? privilegedMount(request, mountpoint)
-    : sessionMount(mountpoint, sessionOptions(request));
-  setNonblocking(fd);
+  const fd = connect({ ...request, mountpoint });
   const entry = mountAt(mountpoint);
   if (entry !== undefined && isOurs(entry)) return new KernelMount(fd, entry);
   closeFd(fd);
   throw new FsError(EIO, `mount point ${mountpoint}: unmounted or covered while mounting`);
 }
 
+export interface DetachedMount {
+  /** The nonblocking descriptor on which requests are read and answered. */
+  readonly fd: number;
+  /** A descriptor of the root directory. Closing it sends no request. */
+  readonly root: number;
+  /** Resolves when the mount point is gone. Serve `fd` meanwhile. */
+  readonly detached: Promise<void>;
+}
+
+/**
+ * Mounts the filesystem of sync_relay.ts, and takes its mount point away again. It lasts while one of
+ * its files is open. Throws FsError.
+ */
+export function detachedMount(): DetachedMount {
+  const path = cString(`${runtimeDir()}/.sync-XXXXXX`);
+  if (calls.mkdtemp(path) === null) throw sysError(runtimeDir());
+  const mountpoint = textOfBytes(path.subarray(0, -1)), subtype = "scoutfs-sync";
+  let fd: number;
+  try {
+    const request = { mountpoint, source: subtype, subtype, blockDevice: false } as const;
+    fd = connect({ ...request, readOnly: false }, MS_LAZYTIME);
+  } catch (e) {
+    calls.rmdir(path);
+    throw e;
+  }
+  const root = libc.open(path, O_PATH | O_CLOEXEC, 0);
+  const failure = root < 0 ? sysError(mountpoint) : null;
+  const detach = async (): Promise<void> => {
+    // A lazy unmount of a mount that is in use sends no request, so root needs no other process.
+    const isGone = calls.umount2(path, MNT_DETACH) === 0;
+    const why = isGone ? null : await unmountPath(mountpoint, { lazy: true });
+    if (why !== null) throw new FsError(EIO, why);
+    calls.rmdir(path);
+    if (failure !== null) throw failure;
+  };
+  return { fd, root, detached: detach() };
+}
+
+/** Mounts, and returns the connection's descriptor. Only root can add `rootFlags` to mount(2). */
+function connect(request: MountRequest, rootFlags = 0): number {
+  const fd = Deno.uid() === 0
+    ? privilegedMount(request, rootFlags)
+    : sessionMount(request.mountpoint, sessionOptions(request));
+  setNonblocking(fd);
+  return fd;
+}
+
 function privilegedMount(
-  { source, subtype = "scoutfs", blockDevice, readOnly, options = [] }: MountRequest,
-  mountpoint: string,
+  { mountpoint, source, subtype = "scoutfs", blockDevice, readOnly, options = [] }: MountRequest,
+  moreFlags: number,
 ): number {
   const fd = libc.open(cString("/dev/fuse"), O_RDWR | O_CLOEXEC, 0);
   if (fd < 0) throw sysError("/dev/fuse");
@@ -235,7 +291,7 @@ function privilegedMount(
     ...(usesSelinux() ? securityOptions(options) : []),
   ].join(",");
   const type = cString(`${blockDevice ? "fuseblk" : "fuse"}.${subtype}`);
-  const flags = BigInt(mountFlags(options) | (readOnly ? MS_RDONLY : 0));
+  const flags = BigInt(mountFlags(options) | moreFlags | (readOnly ? MS_RDONLY : 0));
   if (libc.mount(cString(source), cString(mountpoint), type, flags, cString(data)) === 0) {
     return fd;
   }

@@ -12,7 +12,7 @@ import { ganeshaThreads, ProcThreads } from "../sys/caller_threads.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
 import { leaseHost } from "../sys/reply_watch.ts";
 import * as abi from "./abi.ts";
-import { backgroundLimit, requestTimeoutWarning } from "./connection_limits.ts";
+import { backgroundLimit } from "./connection_limits.ts";
 import { assembleFront } from "./front.ts";
 import { type HiddenDirectory, isHiddenNode } from "./hidden_tree.ts";
 import { answerInit, type KernelFeatures, newestKernel } from "./init.ts";
@@ -24,6 +24,8 @@ import type { Remounts } from "./remounts.ts";
 import { RequestLog } from "./request_log.ts";
 import type { FuseRequest } from "./request.ts";
 import { FuseSession, type Handler, NO_ANSWER } from "./session.ts";
+import { commitForSyncCommand } from "./sync_command.ts";
+import { SyncRelay } from "./sync_relay.ts";
 
 /** An unmount that waits this long for the kernel's last write-outs says so in the log. */
 const DRAIN_WARNING_MS = 2000;
@@ -37,7 +39,7 @@ export interface ServeOptions {
   /** The mount's MAJOR:MINOR. */
   device: string;
   remounts: Remounts;
-  /** True if the mount is on a block device, so that the kernel sends SYNCFS and DESTROY. */
+  /** True if the mount is on a block device, so that the kernel can send SYNCFS and DESTROY. */
   blockDevice: boolean;
   /**
    * True if the volume is in an image file. A walk of the changed inodes then begins by committing
@@ -51,7 +53,7 @@ export interface ServeOptions {
   onDestroy: () => Promise<void>;
   /** Called when the session has ended, and no more requests will come. */
   onEnd: (why: string) => void;
-  /** Called after the answer to INIT has been sent. */
+  /** Called after the answer to INIT has been sent, and the relay of sync(2) is ready. */
   onInit: () => void;
   /**
    * The offer of an older kernel to imitate. If set, INIT accepts only the features that both that
@@ -81,7 +83,7 @@ export function serve(options: ServeOptions): FuseSession {
     log,
     onFailed: (e) => fs.fail(e),
   });
-  const { handlers, onInterrupt, isPending, drained } = assembleFront({
+  const { handlers, onInterrupt, isPending, drained, commitAll } = assembleFront({
     fs,
     kernel,
     notifier,
@@ -99,7 +101,13 @@ export function serve(options: ServeOptions): FuseSession {
     takeData: (req, bytes) => session.takeData(req, bytes),
     onWaiters: backgroundLimit(device, log),
   });
-  handlers[abi.INIT] = initHandler(options, kernel);
+  const relay = new SyncRelay({ reactor, commit: commitAll, log });
+  handlers[abi.INIT] = initHandler(options, kernel, async () => {
+    if (options.blockDevice && kernel.syncfs) return;
+    commitForSyncCommand(handlers, commitAll);
+    // Kernels that have SYNCFS no longer wait for the relay (cli/mount/without_device.ts).
+    if (!kernel.syncfs) await relay.start();
+  });
   handlers[abi.DESTROY] = async () => {
     const line =
       "warning: the unmount waits for changes to mapped files, which cannot be written yet";
@@ -119,7 +127,12 @@ export function serve(options: ServeOptions): FuseSession {
     log,
     requestLog,
     calls,
-    onEnd,
+    onEnd: (why) => {
+      // An unmount without a block device does not wait for the last commit, but a sync(2) does.
+      const close = () => relay.close();
+      onEnd(why);
+      commitAll().then(close, close);
+    },
     onInterrupt,
     onIoError: (req, e) => noteFailedFile(fs, req, e),
   });
@@ -133,8 +146,17 @@ function noteFailedFile({ damage }: Fs, { opcode, ino, lastName }: FuseRequest, 
   damage.noteFile(e, isEntry ? { ino, name: nameText(lastName) } : { ino });
 }
 
-function initHandler(options: ServeOptions, kernel: KernelFeatures): Handler {
+/** `catchSyncs` runs once the kernel's features are known. The mount is refused if it fails. */
+function initHandler(
+  options: ServeOptions,
+  kernel: KernelFeatures,
+  catchSyncs: () => Promise<void>,
+): Handler {
   const { fs, reactor } = options;
+  const refuse = (e: unknown): void => {
+    if (!(e instanceof FsError)) throw e;
+    options.onRefused?.(new FsError(e.errno, `sync would not commit this mount: ${e.message}`));
+  };
   return (req) => {
     let length: number;
     try {
@@ -144,14 +166,7 @@ function initHandler(options: ServeOptions, kernel: KernelFeatures): Handler {
       if (e instanceof FsError) options.onRefused?.(e);
       throw e;
     }
-    if (options.blockDevice && !kernel.syncfs) {
-      options.log(
-        "warning: this kernel does not pass sync and syncfs on; fsync and unmounting work",
-      );
-    }
-    const warning = requestTimeoutWarning();
-    if (warning !== null) options.log(warning);
-    reactor.defer(options.onInit);
+    reactor.defer(() => void catchSyncs().then(options.onInit, refuse));
     return length;
   };
 }

@@ -20,7 +20,6 @@ import { openFile } from "../../fs/live/file.ts";
 import { O_RDWR } from "../../fs/sys/libc.ts";
 import { HostAgent } from "../helpers/host_agents.ts";
 import { leaderOf, leaveClean, type TestHost, withHosts } from "../helpers/hosts.ts";
-import { SYNC } from "../helpers/kernel_limits.ts";
 
 export const SOAK_HOSTS = { count: 3 };
 const FILES_A_HOST = 8, MOST_BYTES = 700_000, LASTING_BYTES = 50_000, KEY_BYTES = 16;
@@ -231,7 +230,7 @@ class Soak {
     const { mnt } = this.hosts[randomInt(this.hosts.length)], burst = `${mnt}/burst`;
     await this.hosts[0].sh(
       `mkdir -p ${burst}; for i in 1 2 3 4 5 6; do rm -f ${burst}/$i
-       head -c 700000 /dev/urandom >${burst}/$i; done; ${SYNC} ${mnt}`,
+       head -c 700000 /dev/urandom >${burst}/$i; done; sync -f ${mnt}`,
     );
     for (let tries = 0; tries < 100; tries++, await pause(100)) {
       const jobs = await readdir(`${mnt}/.archive/jobs`).catch(() => []);
@@ -284,7 +283,7 @@ class Soak {
   /** The agents alone must catch up. Then each node reads all from the target, and a restore too. */
   async end(): Promise<void> {
     const keeper = this.#keeper, { mnt } = keeper.host;
-    for (const host of this.hosts) await host.sh(`${SYNC} .`);
+    for (const host of this.hosts) await host.sh("sync -f .");
     const backlog = async () =>
       JSON.parse((await keeper.try("status", "--json")).out).backlog.files;
     await eventually("an empty backlog", async () => await backlog() === 0, 1000);

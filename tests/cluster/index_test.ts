@@ -2,16 +2,13 @@
 
 import assert from "node:assert/strict";
 import { hostsTest, leaveClean } from "../helpers/hosts.ts";
-import { skipsPart, SYNC } from "../helpers/kernel_limits.ts";
 import { until } from "../helpers/volume.ts";
-
-skipsPart("sync", "syncfs makes a change appear in the walks of all hosts");
 
 hostsTest("after sync a walk on any host lists the change", { count: 3 }, async (hosts) => {
   // No commit comes by itself.
   await Promise.all(hosts.map((host) => host.mount(`quorum_slot_nr=${host.nr},commit=3600`)));
   for (const [i, name] of ["one", "two", "one"].entries()) {
-    const ino = await hosts[i].sh(`touch ${name}; ${SYNC} .; stat -c %i ${name}`);
+    const ino = await hosts[i].sh(`touch ${name}; sync -f .; stat -c %i ${name}`);
     for (const host of [hosts[(i + 1) % 3], hosts[i]]) {
       const { out } = await host.scoutfs("walk-inodes", "meta_seq", "0", "-1", host.mnt);
       assert.equal(out.trim().split(/\s+/).at(-1), ino.trim(), `${name} on host ${host.nr}`);

@@ -35,6 +35,8 @@ ended() { ! grep -Eqs '^(State:.[^ZX]|Threads:.([2-9]|1.))' /proc/"$1"/status; }
 # Other threads work on after kill -STOP, until the one that got the signal has run.
 freeze() { kill -STOP "$1"; eventually "grep -q '^State:.T' /proc/$1/status"; }
 child_of() { grep -ls "^PPid:.$1$" /proc/[0-9]*/status | cut -d/ -f3; }
+# shell_of PID WORD: the child whose script has that word.
+shell_of() { for child in $(child_of "$1"); do ! grep -qs "$2" /proc/$child/cmdline || echo $child; done; }
 released() { eventually '[ -z "$(server)" ]'; }
 down() { umount "${1-$MNT}"; released; }
 # Makes a file whose data is offline.

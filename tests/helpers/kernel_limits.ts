@@ -1,5 +1,5 @@
 /**
- * Lists what tests cannot demand of an older kernel. Tests ask here instead of comparing versions.
+ * Lists what tests cannot demand of some kernels. Tests ask here instead of comparing versions.
  *
  * Invariant: each limit quotes the row of the manual that states it, and a skipped test has that
  * quotation in its name. `house/kernel_limits_test.ts` checks that the rows exist.
@@ -14,17 +14,14 @@ export type KernelLimit =
     /** Words from the page's row, which also names the version or the file. */
     readonly words: string;
   }
-  /** The first version of Linux without the limit, or a file whose absence causes the limit. */
-  & ({ readonly before: string } | { readonly without: string });
+  /** The first version of Linux without the limit, the first with it, or a file whose absence causes it. */
+  & ({ readonly before: string } | { readonly from: string } | { readonly without: string });
 
 const KERNELS = "docs/filesystem/installing.md#kernels";
+const LOSSES = "docs/limits.md#what-can-lose-data-or-stop-a-site";
 
 export const KERNEL_LIMITS = {
-  sync: {
-    before: "6.18",
-    page: KERNELS,
-    words: "`sync` and `syncfs` do not write pending changes",
-  },
+  syncWithoutDevice: { from: "6.18", page: LOSSES, words: "`sync` does not wait for such a mount" },
   earlierClosesQueue: { before: "6.16", page: KERNELS, words: "closing a descriptor of that file" },
   offlineMappings: { before: "6.6", page: KERNELS, words: "cannot be mapped with `MAP_SHARED`" },
   creationTime: { before: "6.6", page: KERNELS, words: "To see a file's creation time" },
@@ -55,6 +52,7 @@ export const isKernelBefore = (version: string): boolean =>
 
 export function kernelHasLimit(name: LimitName): boolean {
   const limit: KernelLimit = KERNEL_LIMITS[name];
+  if ("from" in limit) return !isKernelBefore(limit.from);
   return "before" in limit
     ? isKernelBefore(limit.before)
     : !existsSync(limit.without.replace("PID", "self"));
@@ -63,8 +61,13 @@ export function kernelHasLimit(name: LimitName): boolean {
 /** Returns the reason to skip a test on this kernel, or null. */
 export function whyLimited(name: LimitName): string | null {
   const limit: KernelLimit = KERNEL_LIMITS[name];
-  const when = "before" in limit ? `before Linux ${limit.before}` : `without ${limit.without}`;
-  return kernelHasLimit(name) ? `${when}, "${limit.words}" in ${limit.page}` : null;
+  return kernelHasLimit(name) ? `${conditionOf(limit)}, "${limit.words}" in ${limit.page}` : null;
+}
+
+/** Says when the limit applies. The last word is the version or the file. */
+export function conditionOf(limit: KernelLimit): string {
+  if ("from" in limit) return `from Linux ${limit.from}`;
+  return "before" in limit ? `before Linux ${limit.before}` : `without ${limit.without}`;
 }
 
 /**
@@ -85,12 +88,6 @@ export const offlineSharing = (): string =>
   skipsPart("offlineMappings", "a fault in a shared mapping waits for offline data")
     ? "MAP_PRIVATE"
     : "MAP_SHARED";
-
-/**
- * The command that commits all changes of a mount, whose root is its argument. It calls `syncfs`,
- * or `fsync` on a kernel that does not pass `syncfs` on.
- */
-export const SYNC = kernelHasLimit("sync") ? "sync" : "sync -f";
 
 /**
  * Returns the kernels that a test should imitate by `SCOUTFS_AS_KERNEL`. In a guest of

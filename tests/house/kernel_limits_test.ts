@@ -1,7 +1,7 @@
 /** A test may be skipped on an older kernel only for a limit that the manual states. */
 
 import assert from "node:assert/strict";
-import { KERNEL_LIMITS, type KernelLimit } from "../helpers/kernel_limits.ts";
+import { conditionOf, KERNEL_LIMITS, type KernelLimit } from "../helpers/kernel_limits.ts";
 import { filesBelow, root } from "./imports.ts";
 
 /** Returns the rows of tables, the items of lists and the paragraphs, each as one line. */
@@ -16,7 +16,7 @@ function rowsOf(page: string): string[] {
 
 Deno.test("each limit that skips a test is a row of the manual, with its condition", () => {
   for (const [name, limit] of Object.entries<KernelLimit>(KERNEL_LIMITS)) {
-    const { page, words } = limit, condition = "before" in limit ? limit.before : limit.without;
+    const { page, words } = limit, condition = conditionOf(limit).split(" ").at(-1)!;
     const named = rowsOf(page).filter((row) => row.includes(words))
       .flatMap((row) => row.match(/\b\d+\.\d+\b|\/proc[\w/]+/g) ?? []);
     assert.ok(

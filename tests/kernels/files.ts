@@ -15,6 +15,7 @@ const DECLARES_MOUNT = /\b(mountTest|adminTest|hostsTest|procedureTest|whyNoMoun
 const CORE = [
   "mount/posix_test",
   "mount/mapped_memory_test",
+  "mount/sync_test",
   "cluster/coherence_test",
   "cluster/mappings_test",
   "cluster/late_callers_test",

@@ -6,7 +6,6 @@
 
 import assert from "node:assert/strict";
 import { runCommands } from "../helpers/commands.ts";
-import { SYNC } from "../helpers/kernel_limits.ts";
 import { mountTest, type TestVolume } from "../helpers/volume.ts";
 
 const FILES = 6;
@@ -43,7 +42,7 @@ mountTest("kill -9 while an agent works leaves data there or offline", {}, async
   await v.sh(`
     for i in $(seq ${FILES}); do
       { head -c 4096 /dev/zero; head -c $((i * 300000)) /dev/urandom; } > f$i
-    done; ${SYNC} .
+    done; sync -f .
     mkdir ${v.dir}/copies && cp f* ${v.dir}/copies
   `);
   const agent = new URL("../helpers/archive_agent.ts", import.meta.url).pathname;

@@ -16,7 +16,6 @@ import { byPath, checkLibrary } from "../helpers/golden_library.ts";
 import { checkVolume } from "../helpers/check_volume.ts";
 import { ImageDevice } from "../helpers/image_device.ts";
 import { callIoctls } from "../helpers/ioctl_caller.ts";
-import { SYNC } from "../helpers/kernel_limits.ts";
 import {
   fromLatin1,
   latin1,
@@ -334,7 +333,7 @@ goldenMount(
     // (items-and-operations §6.6).
     const orphans = [11716, 11717];
     for (let i = 0; i < 1000; i++) {
-      await v.sh(`${SYNC} .`);
+      await v.sh("sync -f .");
       if (!(await walk(v, "meta_seq")).some(([, ino]) => orphans.includes(ino))) break;
     }
     assert.deepEqual(
@@ -361,7 +360,7 @@ const withChange = (line: string): string => {
 for (const name of ["fresh-3quorum", "fresh-zoned"] as const) {
   goldenMount(name, "is used", "", async (v, images) => {
     assert.equal((await find(v)).length, 1);
-    await v.sh(`mkdir d && echo hello > d/f && ${SYNC} . && cat d/f`);
+    await v.sh(`mkdir d && echo hello > d/f && sync -f . && cat d/f`);
     await v.umountAndWait();
     const found = checkVolume(new ImageDevice(images.meta), new ImageDevice(images.data), {
       clean: true,

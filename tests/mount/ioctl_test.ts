@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { callIoctls, type IoctlCall, type IoctlResult } from "../helpers/ioctl_caller.ts";
 import { Fields, one, struct } from "../helpers/ioctl_structs.ts";
 import { mountTest, type TestVolume } from "../helpers/volume.ts";
-import { kernelHasLimit, skipsPart, SYNC } from "../helpers/kernel_limits.ts";
+import { skipsPart } from "../helpers/kernel_limits.ts";
 
 const WALK_INODES = 0x4048e801;
 const INO_PATH = 0x4028e802;
@@ -269,7 +269,7 @@ async function allocDetail(v: TestVolume): Promise<void> {
     argument: struct(16, [8, 8, nr]),
     buffers: [{ at: 0, bytes: 24 * nr }],
   });
-  await v.sh(`${SYNC} .`);
+  await v.sh("sync -f .");
   const r = await one(call(64));
   const b = new Fields(r.buffers[0]!);
   assert.equal(r.result, 7 + 4, "the server's pools and one mount's");
@@ -327,7 +327,7 @@ for (const loop of [false, true]) {
       done
       setfattr -n user.seen -v 1 d/f && sync -f .
     `);
-    await walkInodes(v, loop && !kernelHasLimit("sync"));
+    await walkInodes(v, loop);
     await statMore(v);
     await statfsMore(v);
     await inoPath(v);

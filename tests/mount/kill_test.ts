@@ -13,7 +13,6 @@ import { ImageDevice } from "../helpers/image_device.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
 import { sampleOr } from "../helpers/long.ts";
-import { skipsPart } from "../helpers/kernel_limits.ts";
 
 const ROUNDS = Number(Deno.env.get("SCOUTFS_KILL_ROUNDS") ?? sampleOr(2, 5));
 const BLOCK = 4096;
@@ -273,12 +272,8 @@ mountTest("kill -9 under load loses nothing acknowledged: image files, fsync", {
   return killRounds(v, 1, false);
 });
 
-const USES_SYNCFS = !skipsPart("sync", "kill -9 loses nothing that syncfs has acknowledged");
-
 mountTest(
-  `kill -9 under load loses nothing acknowledged: block devices, fsync${
-    USES_SYNCFS ? " and syncfs" : ""
-  }`,
+  "kill -9 under load loses nothing acknowledged: block devices, fsync and sync -f",
   { loop: true },
-  (v) => killRounds(v, 2, USES_SYNCFS),
+  (v) => killRounds(v, 2, true),
 );

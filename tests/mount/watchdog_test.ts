@@ -8,7 +8,7 @@ const SAFETY = `
   connection=control/$((\${device%:*} << 20 | \${device#*:}))
   exec 8>$connection/abort 9<$connection/waiting
   trap 'echo 1 >&8' EXIT
-  pid=$(server); watchdog=$(child_of $pid)
+  pid=$(server); watchdog=$(shell_of $pid end_of_mount)
 `;
 
 /** INO_PATH, whose answer is to go into a mapping of the file. */

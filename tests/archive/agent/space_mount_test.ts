@@ -5,7 +5,7 @@ import { FORECAST_XATTR } from "../../../format/archive_space.ts";
 import { adminTest } from "../../helpers/admin.ts";
 import { HostAgent } from "../../helpers/host_agents.ts";
 import { hostsTest, leaveClean } from "../../helpers/hosts.ts";
-import { skipsPart, SYNC } from "../../helpers/kernel_limits.ts";
+import { skipsPart } from "../../helpers/kernel_limits.ts";
 import { until } from "../../helpers/volume.ts";
 
 const WORDS = new URL("../../cli/archive.sh", import.meta.url).pathname;
@@ -103,7 +103,7 @@ adminTest(
   "truncate of a released file that cannot fit gets ENOSPC, although it opens nothing",
   BEGINNING + String.raw`
   printf '[[rule]]\npath = "kept"\nrelease = false\n[[rule]]\n' >>$TOML; sed -i '1i write_wait = "1s"' $TOML
-  archive init; head -c 50M /dev/zero >$MNT/old; archive release --wait $MNT/old; ${SYNC} $MNT
+  archive init; head -c 50M /dev/zero >$MNT/old; archive release --wait $MNT/old; sync -f $MNT
   eventually 'fallocate -l 60M $MNT/kept'; start_keeper
   fails 1 'No space left' python3 -c "import os; os.truncate('$MNT/old', 40 << 20)"
   is "$(stat -c %s $MNT/old)" $((50 << 20))

@@ -1,7 +1,6 @@
 /** Stage requests as they are typed, and the library, on a real mount. */
 
 import { adminTest } from "../../../helpers/admin.ts";
-import { SYNC } from "../../../helpers/kernel_limits.ts";
 
 const WORDS = new URL("../../../cli/archive.sh", import.meta.url).pathname;
 const library = Deno.readTextFileSync(
@@ -105,7 +104,7 @@ adminTest(
   String.raw`. '${WORDS}'
   install_for_users; configure nas; archive init
   cp original $MNT/a; archive release --wait $MNT/a; mv nas away; start_agent
-  id=$(user stage --detach $MNT/a); ${SYNC} $MNT
+  id=$(user stage --detach $MNT/a); sync -f $MNT
   user wait $id >waited 2>&1 & waiter=$!
   cat >program/client.ts <<'END'
 import { openArchive } from "./dist/mod.ts";

@@ -1,0 +1,90 @@
+/** What `sync` has returned from survives a crash, on every kernel, and a dead mount holds no `sync` up. */
+
+import { adminTest } from "../helpers/admin.ts";
+import { kernelHasLimit, whyLimited } from "../helpers/kernel_limits.ts";
+
+const HAS_RELAY = !kernelHasLimit("syncWithoutDevice");
+
+const WORDS = `
+  crash() { local pid=$(server); kill -9 $pid; eventually "ended $pid"; umount -lc $MNT; }
+  relay() { shell_of $(server) /sync; }
+`;
+
+/** Stores to more scattered pages than the kernel writes out at once, and keeps the mapping. */
+const STORES = `
+import mmap, os, time
+fd = os.open("mnt/mapped", os.O_RDWR | os.O_CREAT); os.posix_fallocate(fd, 0, 16 << 20)
+pages = mmap.mmap(fd, 0)
+for at in range(0, 16 << 20, 8192): pages[at] = 1
+open("stored", "w").close(); time.sleep(600)`;
+
+/** Calls follow each other within a tick of the kernel's clock. */
+const APPENDS = `
+import os
+fd = os.open("mnt/log", os.O_WRONLY | os.O_CREAT)
+def commits(): return os.stat("meta.img").st_mtime_ns, open("meta.img", "rb").read(128 << 10)
+for i in range(20):
+    before = commits(); os.write(fd, b"%d\\n" % i); os.sync()
+    assert commits() != before, i`;
+
+for (const loop of [1, 0]) {
+  const unless = loop === 1 ? null : whyLimited("syncWithoutDevice");
+  adminTest(
+    `sync commits, each time and with mapped files (loop device: ${loop})`,
+    `${WORDS} export SCOUTFS_LOOP=${loop}; up commit=3600
+    python3 -c '${APPENDS}'
+    python3 -c '${STORES}' & eventually '[ -e stored ]'
+    sync; crash; kill $!; wait $! || true; up
+    seq 0 19 | cmp - mnt/log; is $(tr -d '\\0' <mnt/mapped | wc -c) 2048
+    down; is "$(ls -A run | grep sync)" ""`,
+    { unless },
+  );
+
+  adminTest(
+    `sync -f commits (loop device: ${loop})`,
+    `${WORDS} export SCOUTFS_LOOP=${loop}
+    for path in mnt mnt/f; do
+      up commit=3600; echo $path >mnt/f; sync -f $path; crash
+      up; is "$(cat mnt/f)" $path; down
+    done`,
+  );
+}
+
+// A newer kernel's sync(2) passes the relay by, but a syncfs(2) of the relay itself does not.
+const RELAYED = `${WORDS} export SCOUTFS_AS_KERNEL=6.1 SCOUTFS_LOOP=0
+  relayed() { ${HAS_RELAY ? "sync" : "sync -f /proc/$(relay)/fd/1"}; }`;
+
+adminTest(
+  "a killed mount lets a waiting sync go on, even if its shells are killed with it",
+  `${RELAYED}
+  for victims in '$pid' '$(child_of $pid) $pid'; do
+    up; pid=$(server); shell=$(relay); echo text >mnt/f; freeze $pid
+    relayed 2>/dev/null & waiter=$!
+    sleep .5; fails 1 '' ended $waiter
+    eval kill -9 $victims; eventually "ended $pid && ended $shell && ended $waiter"
+    sync; umount -lc $MNT
+  done`,
+);
+
+adminTest(
+  "the relay of sync is started again when its shell is killed, and ends with the mount",
+  `${RELAYED}
+  up commit=3600; first=$(relay); kill -9 $first
+  eventually 'ended $first && [ -n "$(relay)" ]'
+  echo kept >mnt/f; relayed; crash
+  up; is "$(cat mnt/f)" kept; shell=$(relay); down; eventually "ended $shell"`,
+);
+
+adminTest(
+  "a mount for which sync or umount would not wait is refused, unless that is chosen",
+  `${WORDS} own_system; rm -f /sbin/umount.fuse.scoutfs; mount --bind /dev/null /dev/loop-control
+  fails 1 'no loop device, and .*umount does not wait .*install-mount-helper.*set SCOUTFS_LOOP=0' up
+  released; fails 1 '' grep " $MNT " /proc/mounts
+  SCOUTFS_LOOP=0 up; logged 'warning: .*umount does not wait'; scoutfs umount mnt; released
+  SCOUTFS_EXECUTABLE=$(command -v scoutfs) scoutfs install-mount-helper >/dev/null
+  ${
+    HAS_RELAY
+      ? 'up commit=3600; echo kept >mnt/f; sync; crash; up; is "$(cat mnt/f)" kept; down'
+      : "fails 1 'sync does not wait for it \\(Linux 6.18 or newer\\); ' up"
+  }`,
+);
