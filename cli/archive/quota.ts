@@ -8,6 +8,7 @@ import { UsageError } from "../terminal/command.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { accountId, accountName, projectId } from "./accounts.ts";
 import { ask } from "../../archive/host/client/ask.ts";
+import { counted } from "./progress.ts";
 import type { Report } from "./report.ts";
 import { localTime } from "./times.ts";
 
@@ -103,6 +104,13 @@ export async function setQuota(report: Report, options: QuotaOptions): Promise<v
   await using env = await envOf(report);
   const archive = await openArchive(env);
   await setLimits(archive, account, limits);
+  if (account.kind === "project" && Object.values(limits).some((limit) => limit !== null)) {
+    const { joinProject } = await import("../../archive/transfer/space/project_trees.ts");
+    const { joined, retained } = await joinProject(archive, account.id);
+    const files = (count: number) => `${counted(count, "file")} in the project's directories`;
+    if (joined > 0) report.note(`${files(joined)} had no project, and got this one`);
+    if (retained > 0) report.problem(`${files(retained)} cannot be counted, because of retention`);
+  }
   const state = (await enforceQuotas(archive))
     .find(({ kind, id }) => kind === account.kind && id === account.id);
   if (state === undefined) {

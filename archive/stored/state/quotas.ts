@@ -1,13 +1,16 @@
 /**
  * Stores the quota limits of users, groups and projects, in one file each in `.archive/quotas`.
  * transfer/space/quota_rules.ts enforces the limits.
+ *
+ * Invariant: the files are under retention, so that `rm -r` lifts no quota. A file without limits
+ * stands for no quota.
  */
 
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
-import { S_IFREG } from "../../../format/linux.ts";
-import { FsError, nullFor } from "../../../fs/io/errors.ts";
-import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
-import { changeOne, describeOne, ensure } from "./inodes.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
+import { type Archive, ensureRecordFile, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
+import { changeOne, ensure, unlessRetained } from "./inodes.ts";
 
 export const KINDS = ["user", "group", "project"] as const;
 export const MEASURES = ["files", "bytes"] as const;
@@ -33,7 +36,7 @@ export const QUOTAS_NAME = "quotas";
 const NAME = /^(user|group|project)\.(\d+)$/;
 const limitName = (measure: Measure): string => `${PREFIX}quota.${measure}`;
 
-/** Parses a file of `.archive/quotas`. Returns null if its name is not that of a quota. */
+/** Parses a file of `.archive/quotas`. Returns null if it holds no quota. */
 export function quotaOf(
   name: string,
   { ino, xattrs }: Pick<Quota, "ino" | "xattrs">,
@@ -42,18 +45,31 @@ export function quotaOf(
   if (id === undefined) return null;
   const [files, bytes] = MEASURES.map((one) => xattrs.get(limitName(one)))
     .map((text) => text === undefined ? null : Number(text));
+  if (files === null && bytes === null) return null;
   return { kind: kind as QuotaAccount["kind"], id, limits: { files, bytes }, ino, xattrs };
 }
 
-/** Returns all quotas, or null if no quota was ever set. */
-export async function readQuotas({ volume, home }: Archive): Promise<Quota[] | null> {
+/**
+ * Returns all quotas, or null if no quota was ever set. With `retains`, it puts the files that lack
+ * retention under it.
+ */
+export async function readQuotas(
+  { volume, home }: Archive,
+  { retains = false } = {},
+): Promise<Quota[] | null> {
   const folder = await volume.lookup({ parent: home.ino, name: QUOTAS_NAME }), quotas: Quota[] = [];
   if (folder === null) return null;
   for await (const entries of volume.list(folder)) {
     for (const [i, info] of (await volume.describe(entries.map(({ ino }) => ino))).entries()) {
       if (info instanceof FsError && info.errno !== ENOENT) throw info;
       const quota = info instanceof FsError ? null : quotaOf(entries[i].name, info);
-      if (quota !== null) quotas.push(quota);
+      if (quota === null) continue;
+      quotas.push(quota);
+      if (retains && !(info as InodeInfo).retention) {
+        await volume.setFields(quota.ino, { retention: true }).catch(
+          unlessRetained(volume, quota.ino),
+        );
+      }
     }
   }
   const rank = ({ kind }: Quota) => KINDS.indexOf(kind);
@@ -61,7 +77,7 @@ export async function readQuotas({ volume, home }: Archive): Promise<Quota[] | n
 }
 
 /**
- * Sets the given limits, and leaves the others unchanged. Removes a quota that has no limit left.
+ * Sets the given limits, and leaves the others unchanged.
  */
 export async function setLimits(
   archive: Archive,
@@ -76,7 +92,7 @@ export async function setLimits(
     );
   }
   const parent = await ensure(volume, { parent: home.ino, name: QUOTAS_NAME }, PRIVATE_DIRECTORY);
-  const ino = await ensure(volume, { parent, name }, S_IFREG | 0o600);
+  const ino = await ensureRecordFile(volume, { parent, name });
   const set = MEASURES.filter((one) => typeof limits[one] === "number")
     .map((one) => [limitName(one), `${limits[one]}`] as const);
   await changeOne(volume, {
@@ -84,9 +100,5 @@ export async function setLimits(
     set,
     remove: MEASURES.filter((one) => limits[one] === null).map(limitName),
   });
-  const { xattrs } = await describeOne(volume, ino);
-  if (MEASURES.every((one) => !xattrs.has(limitName(one)))) {
-    await volume.remove({ parent, name }).catch(nullFor(ENOENT));
-  }
   await volume.sync();
 }

@@ -131,7 +131,7 @@ function totalsChange({ ino, xattrs }: Quota, { state, charged }: QuotaCount): I
  * create are left alone.
  */
 export async function enforceQuotas(archive: Archive): Promise<QuotaState[]> {
-  const { volume, monitor } = archive, quotas = await readQuotas(archive);
+  const { volume, monitor } = archive, quotas = await readQuotas(archive, { retains: true });
   if (quotas === null) return [];
   const { counts } = await countsOf(archive, quotas), states = counts.map(({ state }) => state);
   await changeAll(volume, quotas.flatMap((quota, i) => totalsChange(quota, counts[i])));

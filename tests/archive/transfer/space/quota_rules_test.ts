@@ -101,3 +101,19 @@ adminTest(
   down; scoutfs fsck -n $META $DATA
 `,
 );
+
+adminTest(
+  "a project's quota counts the tree that was there, and survives rm -rf .archive",
+  String.raw`
+  . '${new URL("../../../cli/archive.sh", import.meta.url).pathname}'
+  configure nas; archive init; mkdir -p $MNT/p/sub $MNT/p/other
+  for f in p/f p/sub/f p/other/f outside; do echo x >$MNT/$f; done
+  scoutfs set-attr-x -p 7 $MNT/p; scoutfs set-attr-x -p 8 $MNT/p/other
+  has "$(archive quota set --project 7 --files 2 2>&1)" '2 files in the project'
+  fails 1 'quota exceeded' touch $MNT/p/sub/new; touch $MNT/p/other/new $MNT/new
+  fails 1 'not permitted' rm -rf $MNT/.archive
+  has "$(archive quota $MNT)" 'project 7 .* 2 *2  full'
+  archive quota set --project 7 --files none; has "$(archive quota $MNT)" 'no quotas'
+  is "$(scoutfs quota-list $MNT)" ""; down
+`,
+);
