@@ -16,6 +16,12 @@ import { aclText, type Rights } from "../stored/state/rights.ts";
 
 type Open = (path: string, flags: number) => Promise<Descriptor>;
 
+export async function rightsAt(inode: Descriptor): Promise<Rights> {
+  const { mode, uid, gid } = await inode.stat();
+  const acl = aclText(await inode.getXattr(ACCESS_ACL).catch(nullFor(EOPNOTSUPP)) ?? "");
+  return { mode, uid, gid, acl };
+}
+
 /**
  * Returns the line of the directory that holds `real`, a path without symbolic links. It leaves out
  * the directories that do not exist, and those below one that is closed to this process.
@@ -27,10 +33,7 @@ export async function lineAbove(
   const line: Rights[] = [];
   for (let path = real; path !== "/";) {
     await using dir = await open(path = dirname(path), O_PATH).catch(nullFor(ENOENT, EACCES));
-    if (dir === null) continue;
-    const { mode, uid, gid } = await dir.stat();
-    const acl = aclText(await dir.getXattr(ACCESS_ACL).catch(nullFor(EOPNOTSUPP)) ?? "");
-    line.unshift({ mode, uid, gid, acl });
+    if (dir !== null) line.unshift(await rightsAt(dir));
   }
   return line;
 }

@@ -150,6 +150,9 @@ export async function restorePaths(
       );
     }
   }
+  if (all && !to && !dryRun && files + present > 0) {
+    await (await import("./own_files.ts")).stageOwnFiles(report, env);
+  }
   if (result.needsAdopt && !result.awaitsShares && !dryRun) {
     report.note(
       "this volume can only read the targets: if it replaces the old one, run `scoutfs archive adopt`",

@@ -5,15 +5,16 @@ import { unescape } from "node:querystring";
 import type { SourceListing } from "../../archive/base/import_source.ts";
 import { forgetImports, importTree } from "../../archive/transfer/import/import.ts";
 import type { ImportCounts, ImportEvent } from "../../archive/transfer/import/context.ts";
-import type { Surroundings } from "../../archive/stored/state/exposure.ts";
+import { asDirectory, type Line } from "../../archive/stored/state/exposure.ts";
 import { parseBytes } from "../../archive/base/policy/units.ts";
 import { SOURCE_CALLS } from "../../archive/stored/sources/calls.ts";
 import { listLocal, listPipe } from "../../archive/stored/sources/open.ts";
 import type { IdLookup } from "../../archive/stored/sources/tar_entries.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { Imports } from "../../archive/stored/state/imports.ts";
+import { isDirectory } from "../../archive/stored/state/inodes.ts";
 import { identityOf } from "../../archive/host/compare/identity.ts";
-import { lineAbove } from "../../archive/host/lines.ts";
+import { lineAbove, rightsAt } from "../../archive/host/lines.ts";
 import { EINVAL } from "../../format/errno.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -25,6 +26,7 @@ import { exists, realPath } from "../../fs/sys/paths.ts";
 import { UsageError } from "../terminal/command.ts";
 import { mountOf, physical } from "../../archive/host/client/ask.ts";
 import { envOf, type HostEnv } from "../../archive/host/env.ts";
+import { requirePrivateCredentials } from "./credentials.ts";
 import { listAt } from "./path_list.ts";
 import { shownPath, volumePath } from "../../archive/host/paths.ts";
 import { amountText, counted } from "./progress.ts";
@@ -110,6 +112,7 @@ async function listingOf(
     const volumeDevice = (await env.volume.mount.stat()).device;
     return await listLocal(env, sources, { volumeDevice, idOf, maxUnpacked });
   }
+  requirePrivateCredentials(credentials!);
   const { BucketListing } = await import("../../archive/stored/sources/bucket.ts");
   const files = { credentials: resolve(credentials!), ca: ca && resolve(ca) };
   const address = { s3: sources[0], ...files, region, virtual_hosted: virtualHosted };
@@ -164,13 +167,19 @@ async function refuseOwnView(source: string, destination: string): Promise<void>
   if (isSame) throw new FsError(EINVAL, `${source}: it shows ${destination} of this very volume`);
 }
 
-const surroundingsOf = async (source: string, mount: string): Promise<Surroundings> => ({
-  source: await lineAbove(
-    source,
-    async (path, flags) => new Descriptor(await SOURCE_CALLS.openToList(path, flags)),
-  ),
-  destination: await lineAbove(realPath(mount)),
-});
+/** Guards a source whose modes are made up, and say nothing about who could read it. */
+const ONLY_ROOT: Line = [{ mode: 0o700, uid: 0, gid: 0, acl: "" }];
+
+/** Returns what keeps users from a source, apart from the permissions that it lists. */
+async function guardsOf(source: string): Promise<Line> {
+  if (source === "-") return [];
+  if (isUrl(source) || /^(cifs|smb)/.test(mountOf(physical(source)).type)) return ONLY_ROOT;
+  const open = async (path: string, flags: number) =>
+    new Descriptor(await SOURCE_CALLS.openToList(path, flags));
+  await using inode = await open(source, O_PATH);
+  const above = await lineAbove(await inode.realPath(), open), own = await rightsAt(inode);
+  return isDirectory(own) ? above : [...above, asDirectory(own)];
+}
 
 export async function importSources(
   report: Report,
@@ -187,9 +196,12 @@ export async function importSources(
   const lists = options.checksums?.map((path) => listAt("--checksums", path, realPath(path))) ?? [];
   report.showProgress();
   const listing = held.use(await listingOf(env, sources, to, options));
-  const isDirectory = listing.kind === "tree" && !isUrl(sources[0]);
-  if (isDirectory) await refuseOwnView(sources[0], given);
-  const above = isDirectory ? await surroundingsOf(listing.name, env.config.mount) : undefined;
+  if (listing.kind === "tree" && !isUrl(sources[0])) await refuseOwnView(sources[0], given);
+  const guards = (await Array.fromAsync(sources, guardsOf)).flat();
+  const above = {
+    source: [...new Map(guards.map((one) => [JSON.stringify(one), one])).values()],
+    destination: await lineAbove(realPath(env.config.mount)),
+  };
   const tell = (event: ImportEvent) => {
     const { kind, message } = event, path = event.path === null ? null : shownPath(env, event.path);
     const lines = kind in VERBS ? [`would ${VERBS[kind]} ${path}`] : [];

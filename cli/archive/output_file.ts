@@ -4,7 +4,7 @@
  */
 
 import { SinkError } from "../../archive/transfer/export/streams.ts";
-import { EAGAIN, EEXIST, EINTR, EINVAL, ENOENT, EROFS } from "../../format/errno.ts";
+import { EAGAIN, EBADF, EEXIST, EINTR, EINVAL, ENOENT, EROFS } from "../../format/errno.ts";
 import { O_CREAT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import {
@@ -17,9 +17,17 @@ import {
   POLLOUT,
   sysError,
 } from "../../fs/sys/libc.ts";
-import { removeFile, truncateFile } from "../../fs/sys/paths.ts";
+import { realPath, removeFile, truncateFile } from "../../fs/sys/paths.ts";
 
-const STDOUT = 1;
+const STDOUT = 1, F_GETFL = 3, O_ACCMODE = 3;
+
+/**
+ * Whether the caller has closed standard output. The runtime then opens /dev/null in its place, for
+ * reading and writing. A shell's `>/dev/null` is open only for writing.
+ */
+const isStdoutClosed = (): boolean =>
+  realPath(`/proc/self/fd/${STDOUT}`) === "/dev/null" &&
+  (libc.fcntl(STDOUT, F_GETFL, 0) & O_ACCMODE) !== O_WRONLY;
 
 export class OutputFile implements Disposable {
   readonly #fd: number;
@@ -34,6 +42,9 @@ export class OutputFile implements Disposable {
    */
   constructor(private readonly path: string, { replaces }: { replaces: boolean }) {
     if (path === "-") {
+      if (isStdoutClosed()) {
+        throw new FsError(EBADF, "standard output is closed: to discard the data, name /dev/null");
+      }
       this.#fd = STDOUT;
       return;
     }

@@ -28,7 +28,7 @@ adminTest(
   signed sts -u $(<minio/keys) -d 'Action=AssumeRole&Version=2011-06-15' --data-urlencode 'Policy=${policy}' $url/ >role
   field() { grep -oP "(?<=<$1>)[^<]*"; }
   id=$(field AccessKeyId <role) secret=$(field SecretAccessKey <role) token=$(field SessionToken <role)
-  printf '%s\n' "access_key_id = $id" "secret_access_key = $secret" "session_token = $token" >vault.key
+  printf '%s\n' "access_key_id = $id" "secret_access_key = $secret" "session_token = $token" >vault.key; chmod 600 vault.key
   agents() { signed s3 -u $id:$secret -H x-amz-security-token:$token -H x-amz-content-sha256:UNSIGNED-PAYLOAD "$@"; }
   versions() { admin "$url/vault?versions=" | sed 's/<\(Version\|DeleteMarker\)>/\n/g' | grep -v probe | grep '<Key>'; }
 

@@ -71,7 +71,7 @@ with rados.Rados(conffile='ceph.conf') as cluster:
     cluster.mon_command(json.dumps({'prefix': 'osd new', 'uuid': '$osd'}), b'')"
 timeout 120 ceph-osd -i 0 --mkfs --osd-uuid "$osd"
 ceph-osd -f -i 0 &
-printf 'aws_access_key_id = testkey\naws_secret_access_key = testsecret\n' >keys
+printf 'aws_access_key_id = testkey\naws_secret_access_key = testsecret\n' >keys; chmod 600 keys
 timeout 180 radosgw-admin user create --uid t --display-name t --access-key testkey --secret testsecret
 radosgw -f &
 timeout 180 bash -c "until : </dev/tcp/127.0.0.1/$1; do sleep .1; done 2>/dev/null"

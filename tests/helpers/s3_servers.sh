@@ -31,7 +31,7 @@ trap 'kill -9 $(jobs -p) || true; wait' EXIT
 await_port() { timeout 60 bash -c "until : </dev/tcp/$address/$1; do sleep .1; done 2>/dev/null"; }
 # In the form that Garage demands.
 id=GK$(printf '%024d' 1) secret=$(printf '%064d' 2)
-echo "$id:$secret" >keys
+echo "$id:$secret" >keys; chmod 600 keys
 export RCLONE_CONFIG=/dev/null RCLONE_CACHE_DIR=$PWD/cache
 
 case $name in

@@ -3,7 +3,9 @@
 import { bech32 } from "@scure/base";
 
 export const PUBLIC_PREFIX = "age";
-const KEY_BYTES = 32;
+export const KEY_BYTES = 32;
+/** The mode bits that no file of secret keys may have: read or write for others, write for its group. */
+export const TOO_OPEN = 0o026;
 
 /** Returns the key's bytes, or null unless `text` is a key with `prefix` and a valid checksum. */
 export function keyBytes(text: string, prefix: string): Uint8Array | null {

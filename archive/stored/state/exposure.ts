@@ -11,6 +11,7 @@
  * - A doubt counts as exposure.
  */
 
+import { encodeAcl, parseAcl } from "../../../format/acl.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
 import type { InodeInfo, Volume } from "../../../fs/live/volume.ts";
 import { ACCESS_ACL } from "../catalog/record.ts";
@@ -103,6 +104,13 @@ export function narrowed<T extends WithRights>(dir: T, source: Line, above: Line
     { ...own, uid: 0 };
 }
 
+/** Returns the rights of a directory that lets in those who can read the file, such as a tar file. */
+export function asDirectory({ mode, uid, gid, acl }: Rights): Rights {
+  const entering = (bits: number) => bits & 0o444 | (bits & 0o444) >> 2;
+  const entries = parseAcl(Uint8Array.fromHex(acl))?.map((e) => ({ ...e, perm: entering(e.perm) }));
+  return { mode: entering(mode), uid, gid, acl: entries ? encodeAcl(entries).toHex() : "" };
+}
+
 /** Reads the line of a directory of the volume, without the inodes for which `counts` is false. */
 export async function lineOf(
   volume: Volume,
@@ -122,9 +130,7 @@ export const rightsText = ({ uid, gid, mode, acl }: Rights): string =>
 
 /** Says why an existing directory is refused. `barrier` is the result of `exposureOf`. */
 export const exposureText = (barrier: Rights, what: "imported" | "restored" | "exported"): string =>
-  `it lets in more people than the directory that kept these files private (${
-    rightsText(barrier)
-  }), ` +
+  `it lets in more people than could reach these files before (${rightsText(barrier)}), ` +
   `so nothing below it was ${what}: close it as far, or ${
     what === "imported" ? "import into" : "give --to"
   } a new directory`;

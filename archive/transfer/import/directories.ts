@@ -35,7 +35,7 @@ import {
   rightsText,
   type Surroundings,
 } from "../../stored/state/exposure.ts";
-import { rightsOf } from "../../stored/state/rights.ts";
+import { type Rights, rightsOf } from "../../stored/state/rights.ts";
 import { describeOne, isDirectory } from "../../stored/state/inodes.ts";
 import {
   baselineAt,
@@ -92,6 +92,7 @@ interface DirectoryRow {
 }
 
 const FINISHED_AT_ONCE = 128;
+const OPEN: Rights = { mode: 0o755, uid: 0, gid: 0, acl: "" };
 
 const depthOf = ({ path }: WantedDirectory): number => path.split("/").length;
 
@@ -146,8 +147,8 @@ export class Directories {
     const inVolume = nearest === null ? [] : await lastingLineOf(context.archive.volume, nearest);
     const own = narrowed(record, source, [...above.destination, ...inVolume]);
     if (own !== record && await context.findPath(to) === null) {
-      const why = "a directory above the source kept these files private";
-      context.note(to, `${why}, so it is closed too (${rightsText(rightsOf(own))})`);
+      const why = "not everybody could reach the source";
+      context.note(to, `${why}, so this directory is closed too (${rightsText(rightsOf(own))})`);
     }
     return own;
   }
@@ -180,6 +181,11 @@ export class Directories {
     for (const [, level] of levels) await this.#ensureLevel(level);
   }
 
+  /** Returns the line of the source's root, for a source that has not described that root. */
+  #aboveTop(own = OPEN): Line {
+    return [...this.request.above?.source ?? [], own];
+  }
+
   /** The volume's root never gets the fields of the source's root. */
   async #useRoot(dir: WantedDirectory): Promise<void> {
     const { context } = this, root = await describeOne(context.archive.volume, ROOT_INO);
@@ -199,7 +205,8 @@ export class Directories {
     const { context, context: { archive: { volume } }, request: { to, listing, above } } = this;
     if (!isWithin(path, to) || baselineAt(info, context.nr, context.inSource(path))) return;
     const ahead = given ? null : listing.entryAhead?.(context.inSource(path));
-    const source = given?.source ?? (ahead && isDirectory(ahead) ? [rightsOf(ahead)] : []);
+    const own = ahead && isDirectory(ahead) ? rightsOf(ahead) : OPEN;
+    const source = given?.source ?? (path === to ? this.#aboveTop(own) : [own]);
     const barrier = await exposureIn(volume, info, source, above?.destination);
     if (barrier === null) return;
     if (!isInUse) throw new FsError(EINVAL, exposureText(barrier, "imported"));
@@ -216,8 +223,11 @@ export class Directories {
 
   async #ensureLevel(all: readonly WantedDirectory[]): Promise<void> {
     const { context } = this, now = context.archive.clock.now();
+    const plain = this.#plainRecord(now), top = all.find(({ path }) => path === this.request.to);
+    const plainTop = top && !top.given ? await this.topFor(plain, this.#aboveTop()) : plain;
     const reachable = all.flatMap((dir) => {
-      const link = this.linkOf(dir.path), fields = dir.given?.record ?? this.#plainRecord(now);
+      const link = this.linkOf(dir.path);
+      const fields = dir.given?.record ?? (dir === top ? plainTop : plain);
       if (link === null) this.#keep(dir.path, null);
       return link === null
         ? []

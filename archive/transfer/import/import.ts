@@ -61,7 +61,7 @@ export interface ImportRequest {
   readonly deletes?: boolean | undefined;
   /** Applies to the directories that the source does not describe. */
   readonly umask: number;
-  /** Only if the source is a directory. The destination is the volume's mount point. */
+  /** What guards the source from outside. The destination is the volume's mount point. */
   readonly above?: Surroundings | undefined;
   readonly dryRun: boolean;
 }

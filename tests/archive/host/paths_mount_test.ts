@@ -27,7 +27,7 @@ adminTest(
   eventually 'grep -q serving agent.log'; stop_agent
 
   # Credentials that are offline are named, since their target could only report a timeout.
-  echo id:secret >$MNT/key; archive release --wait $MNT/key
+  echo id:secret >$MNT/key; chmod 600 $MNT/key; archive release --wait $MNT/key
   echo "target.cloud = { s3 = 'http://127.0.0.1:1/b', credentials = '$MNT/key' }" >>spare
   has "$(scoutfs archive init --dry-run -c spare 2>&1)" "$MNT/key is offline, and the agent needs it"
   down
@@ -66,5 +66,32 @@ adminTest(
   refused "target new: .*second/new lies in target nas" archive init || failed=1
   umount second; is "$failed" ""; [ ! -e nas/new ]
   archive init; down
+`,
+);
+
+adminTest(
+  "a recovery stages the agent's credentials, and no command takes open ones or a closed output",
+  String.raw`
+  . '${new URL("../../cli/archive.sh", import.meta.url).pathname}'
+  chmod 755 .; configure nas; archive init; echo id:secret >$MNT/key; echo x >$MNT/other
+  archive run --once >/dev/null
+  # The target has stored a configuration with a bucket, whose keys are in the volume.
+  "$DENO" eval --config $CHECKOUT/deno.json "
+    import { openTargets, readConfig } from '$CHECKOUT/archive/host/env.ts';
+    import { Monitor } from '$CHECKOUT/archive/base/monitor.ts';
+    import { CONFIGURATIONS } from '$CHECKOUT/archive/stored/state/configurations.ts';
+    await using env = openTargets(readConfig('$TOML'), new Monitor(() => {}));
+    const text = 'target.cloud.credentials = \"$MNT/key\"';
+    await CONFIGURATIONS.store(env.targets.get('nas'), 9, { time: 1, text });"
+  rm $MNT/key $MNT/other
+  has "$(archive restore --all 2>&1)" 'key: staged, since the agent needs it'
+  is_online $MNT/key; is $(scoutfs stat -s offline_blocks $MNT/other) 1
+
+  chmod 644 $MNT/key
+  refused 'chmod 600' archive import --credentials $MNT/key http://127.0.0.1:1/bucket $MNT/in
+  closed() { archive export --tar - key >&-; }
+  refused 'standard output is closed' closed; archive export --tar - key >/dev/null
+  archive export --tar private.tar key; archive import private.tar $MNT/in
+  is $(stat -c %a $MNT/in) 700; down
 `,
 );

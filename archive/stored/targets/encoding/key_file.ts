@@ -11,7 +11,7 @@ import { bech32 } from "@scure/base";
 import { ENOENT } from "../../../../format/errno.ts";
 import { TargetError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/policy/document.ts";
-import { keyBytes, PUBLIC_PREFIX } from "../../../base/policy/age_keys.ts";
+import { keyBytes, PUBLIC_PREFIX, TOO_OPEN } from "../../../base/policy/age_keys.ts";
 import { errnoOfCall, reasonOfCall } from "../disk_file.ts";
 
 const SECRET_PREFIX = "AGE-SECRET-KEY-";
@@ -21,10 +21,6 @@ const SECRET_PREFIX = "AGE-SECRET-KEY-";
  */
 const PKCS8 = Buffer.from("302e020100300506032b656e04220420", "hex");
 const SPKI = Buffer.from("302a300506032b656e032100", "hex");
-/**
- * The mode bits that a key file must not have: read or write for others, and write for the group.
- */
-const TOO_OPEN = 0o026;
 const MOST_FILE_BYTES = 1 << 20;
 
 export class AgeIdentity {

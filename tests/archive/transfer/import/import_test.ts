@@ -237,7 +237,7 @@ Deno.test("a link or a user's directory in the volume does not lead an import as
   rig.disk.edit(rig.disk.at("in/private/x").parent).uid = 4321;
   assert.deepEqual(await rig.import(), [
     "in/d: it is not a directory, so nothing below it was imported",
-    "in/private: it lets in more people than the directory that kept these files private " +
+    "in/private: it lets in more people than could reach these files before " +
     "(owner 0:0, mode 700), so nothing below it was imported: close it as far, or import into a " +
     "new directory",
   ]);

@@ -57,7 +57,7 @@ test("nobody passes a directory before its stream has described it", async (rig)
 test("the top is closed like the source's ancestors, until somebody opens it", async (rig) => {
   const above = { source: [dir(0o755), dir(0o750)], destination: [dir(0o755)] };
   assert.deepEqual(await rig.import("src", { above }), []);
-  assert.match(`${rig.notes}`, /^in: a directory above the source .* mode 750/);
+  assert.match(`${rig.notes}`, /^in: not everybody could .* mode 750/);
   assert.equal(modeOf(rig, "in"), 0o750);
   rig.disk.edit(rig.ino("in")).mode |= 0o5;
   rig.sh("echo y >src/new");
@@ -69,4 +69,14 @@ test("the top is closed like the source's ancestors, until somebody opens it", a
   assert.equal(modeOf(rig, "same"), 0o755);
   rig.disk.at("made/x");
   assert.match(`${await rig.import("src", { to: "made", above })}`, /^made: it lets in more/);
+});
+
+test("a source that does not describe its root gets a closed top too", async (rig) => {
+  const above = { source: [dir(0o700)], destination: [] };
+  rig.disk.at("made/x");
+  for (const to of ["made", ""]) {
+    assert.match((await rig.import("late.tgz", { to, above }))[0], /: it lets in more/);
+  }
+  assert.deepEqual(await rig.import("late.tgz", { to: "a/in", above }), []);
+  assert.deepEqual([modeOf(rig, "a"), modeOf(rig, "a/in")], [0o755, 0o700]);
 });
