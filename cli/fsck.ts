@@ -40,6 +40,7 @@ import { Interrupt } from "./fsck/interrupt.ts";
 import { liveRecords, recordAt } from "../fs/live/mount_records.ts";
 import { controlDir, serverState } from "./mount/control_tree.ts";
 import { printLine } from "./terminal/output.ts";
+import { refuseIfWritten } from "./terminal/other_writers.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
 import { formatSize } from "./terminal/sizes.ts";
 import { createFile, removeFile, resolvePath, runtimePath } from "../fs/sys/paths.ts";
@@ -302,7 +303,7 @@ function checkUnmounted(
     // mount that starts meanwhile, is detected.
     const fixed = new FixedArea(meta);
     if (undoApply !== undefined) {
-      if (!mayUse(meta, o, show, "restores it")) return EXIT_FAILED;
+      if (!await mayUse(meta, o, show, "restores it")) return EXIT_FAILED;
       await passReservationsOfUnused(meta, data);
       interrupt.undoing();
       return undo(undoApply, meta, data, fixed, o, show);
@@ -310,7 +311,7 @@ function checkUnmounted(
     const wrong = o.force || o.trustData ? null : reasonAgainstPair(meta, data);
     if (wrong !== null) throw new FsError(EINVAL, wrong);
     const forced = o.mode === "report" ? "checks it as it is" : "recovers and repairs it";
-    if (!mayUse(meta, o, show, forced)) return EXIT_FAILED;
+    if (!await mayUse(meta, o, show, forced, write)) return EXIT_FAILED;
     if (write) await passReservationsOfUnused(meta, data);
     return withHelp(
       meta,
@@ -327,7 +328,13 @@ function checkUnmounted(
  * Returns whether fsck may work on the volume, which must not be mounted anywhere. If not, it
  * prints the reasons. `forced` describes what --force would do, for that message.
  */
-function mayUse(meta: BlockDevice, o: FsckOptions, show: Display, forced: string): boolean {
+async function mayUse(
+  meta: BlockDevice,
+  o: FsckOptions,
+  show: Display,
+  forced: string,
+  willWrite = true,
+): Promise<boolean> {
   const { reasons, ended } = useOf(meta);
   if (reasons.length === 0) return true;
   if (ended) {
@@ -337,6 +344,7 @@ function mayUse(meta: BlockDevice, o: FsckOptions, show: Display, forced: string
     return true;
   }
   if (o.force) {
+    if (willWrite) await refuseIfWritten(meta, "unmount it there, or use --online");
     for (const reason of reasons) show.remark(`continuing with --force, although ${reason}`);
     return true;
   }

@@ -1,5 +1,6 @@
 /** `scoutfs metadump`: saves a volume's metadata in a compact file, to be sent or kept. */
 
+import { FormatError } from "../format/bytes.ts";
 import { EEXIST, EINVAL, EIO } from "../format/errno.ts";
 import { evidenceOfUse } from "../fs/check/in_use.ts";
 import type { Device } from "../fs/io/device.ts";
@@ -8,6 +9,7 @@ import { useFastCrc32c } from "../fs/sys/crc.ts";
 import { openDevice } from "../fs/sys/device.ts";
 import { createFile, removeFile, renameFile, runtimePath } from "../fs/sys/paths.ts";
 import { dumpVolume } from "../fs/volume/dump/dump.ts";
+import { readSuperBlock } from "../fs/volume/open.ts";
 import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { errnoOfFailure, tryPrintError } from "./terminal/output.ts";
@@ -43,6 +45,7 @@ export const command: CommandSpec = {
         let done = false;
         try {
           warnIfMounted(meta);
+          const seqBefore = superSeqOf(meta);
           const result = dumpVolume(meta, out.write, {
             ...(data === undefined ? {} : { data }),
             unreferenced: options.all === true,
@@ -65,6 +68,10 @@ export const command: CommandSpec = {
           tryPrintError(
             `${result.blocks} blocks${extra} in ${formatSize(result.bytes)}${lost}`,
           );
+          // Keep such a dump, since it may be the best there is, but let no script rely on it.
+          const hasChanged = superSeqOf(meta) !== seqBefore;
+          if (hasChanged) tryPrintError("the volume has changed during the dump: unmount it first");
+          if (hasChanged || result.unreadable > 0) Deno.exitCode = 1;
         } finally {
           line.clear();
           out.close(done);
@@ -151,6 +158,16 @@ function writeAll(
     for (let rest = bytes; rest.length > 0;) rest = rest.subarray(to.writeSync(rest));
   } catch (e) {
     throw failedTo(`write ${name}`, errnoOf(e));
+  }
+}
+
+/** Returns the number of the server's last commit, or null if the super block is lost. */
+function superSeqOf(meta: Device): number | null {
+  try {
+    return readSuperBlock(meta).seq;
+  } catch (e) {
+    if (e instanceof FsError || e instanceof FormatError) return null;
+    throw e;
   }
 }
 

@@ -13,20 +13,24 @@ import { CountLine } from "./terminal/count_line.ts";
 import { errnoOfFailure } from "./terminal/output.ts";
 import { passReservation } from "./terminal/devices.ts";
 import { closeImages, newKeyRecord } from "./terminal/new_key.ts";
-import { refuseSignatures } from "./terminal/signatures.ts";
+import { checkOverwrite, countUses } from "./terminal/signatures.ts";
 
 export const command: CommandSpec = {
   setup(c) {
     c.argument("[file]", "a dump written by metadump, - for standard input")
       .argument("[meta-device]", "metadata device or image file; a new file is made sparse")
       .argument("[data-device]", "also make a data device, without the contents of files")
-      .option("-f, --force", "overwrite a device that seems to hold something")
+      .option(
+        "-f, --force",
+        "overwrite a device that holds something; twice if it seems mounted",
+        countUses,
+      )
       .action(async (file, metaPath, dataPath, options) => {
         if (file === undefined || metaPath === undefined) {
           throw new UsageError("must provide file and metadata device arguments");
         }
         await useFastCrc32c();
-        const force = options.force === true;
+        const force = Number(options.force ?? 0);
         for (const path of [metaPath, ...(dataPath === undefined ? [] : [dataPath])]) {
           if (isSameFile(path, file)) throw new FsError(EINVAL, `${path}: is the dump itself`);
         }
@@ -101,12 +105,12 @@ const errnoOf = (e: unknown): number => errnoOfFailure(e) ?? EIO;
 
 /**
  * Opens a device or image to restore to. A missing file is created and added to `made`. Refuses a
- * device that is too small, and, without `force`, a target that already has a known signature.
+ * device that is too small, or that holds something which `force` does not cover.
  */
 async function openTarget(
   path: string,
   bytes: number,
-  force: boolean,
+  force: number,
   made: string[],
 ): Promise<BlockDevice> {
   let isFile = true;
@@ -127,7 +131,7 @@ async function openTarget(
   try {
     if (dev.isReadOnly()) throw new FsError(EROFS, `${path}: is read-only`);
     if (!isFile) mustHold(dev, bytes);
-    if (!force) await refuseSignatures(dev);
+    await checkOverwrite(dev, force);
     return dev;
   } catch (e) {
     dev.close();

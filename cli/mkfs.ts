@@ -33,7 +33,7 @@ import { collect, parseSlots, requireNoConflict } from "./terminal/quorum_slots.
 import { referenceSize } from "./terminal/sizes.ts";
 import { openToChange } from "./terminal/devices.ts";
 import { closeImages, newKeyRecord } from "./terminal/new_key.ts";
-import { refuseSignatures } from "./terminal/signatures.ts";
+import { checkOverwrite, countUses } from "./terminal/signatures.ts";
 import { printable } from "../format/text.ts";
 
 const GIB = 1024 ** 3;
@@ -63,7 +63,11 @@ export const command: CommandSpec = {
         "-z, --data-alloc-zone-blocks <BLOCKS>",
         "size of data allocation zones in 4 KiB blocks",
       )
-      .option("-f, --force", "overwrite whatever the devices hold")
+      .option(
+        "-f, --force",
+        "overwrite whatever the devices hold; twice if it seems mounted",
+        countUses,
+      )
       .option(
         "-A, --allow-small-size",
         "allow devices below 64 GiB, which are too small for the kernel module",
@@ -96,7 +100,7 @@ interface Options {
   maxMetaSize?: string;
   maxDataSize?: string;
   dataAllocZoneBlocks?: string;
-  force?: true;
+  force?: number | true;
   allowSmallSize?: true;
   formatVersion?: string;
   size?: string;
@@ -117,7 +121,8 @@ interface Request {
   newMeta: number | undefined;
   newData: number | undefined;
   zoneBlocks: number | undefined;
-  force: boolean;
+  /** How often -f was given. */
+  force: number;
   allowSmall: boolean;
   fmtVers: number;
 }
@@ -163,7 +168,7 @@ function readOptions(
       LG_SIZE,
     ),
     newData: image(options.dataSize, (data) => data, SM_SIZE),
-    force: options.force === true,
+    force: Number(options.force ?? 0),
     allowSmall: options.allowSmallSize === true,
   };
   if (metaPath === undefined) throw new UsageError("no metadata device argument given");
@@ -272,15 +277,15 @@ const isSameFile = (a: string, b: string): boolean => realPath(a) === realPath(b
 async function claimTarget(
   path: string,
   newBytes: number | undefined,
-  force: boolean,
+  force: number,
   made: string[],
 ): Promise<BlockDevice> {
-  if (newBytes !== undefined) makeImage(path, force, made);
+  if (newBytes !== undefined) makeImage(path, force > 0, made);
   const minBytes = newBytes === undefined ? SM_SIZE : 0;
   const dev = await openToChange(path, { minBytes });
-  if (!force && newBytes === undefined) {
+  if (newBytes === undefined) {
     try {
-      await refuseSignatures(dev);
+      await checkOverwrite(dev, force);
     } catch (e) {
       dev.close();
       throw e;

@@ -15,7 +15,7 @@ import { referenceSize } from "./terminal/sizes.ts";
 import { blocksText, identityLines, sizeLines, summary } from "./terminal/summary.ts";
 import { openToChange } from "./terminal/devices.ts";
 import { closeImages } from "./terminal/new_key.ts";
-import { refuseSignatures } from "./terminal/signatures.ts";
+import { checkOverwrite, countUses } from "./terminal/signatures.ts";
 import { Refusal } from "../fs/volume/refusal.ts";
 import { printable } from "../format/text.ts";
 
@@ -50,9 +50,13 @@ export const command: CommandSpec = {
     c.argument("[meta-device]", "metadata device of the volume")
       .argument("[data-device]", "the new data device")
       .option("-c, --check", "only say whether it could be done; DATA-DEVICE may be left out")
-      .option("-f, --force", "overwrite whatever DATA-DEVICE holds")
+      .option(
+        "-f, --force",
+        "overwrite whatever DATA-DEVICE holds; twice if it seems mounted",
+        countUses,
+      )
       .action(async (metaPath, dataPath, options) => {
-        const { check, force } = options;
+        const { check } = options, force = Number(options.force ?? 0);
         if (metaPath === undefined) throw new UsageError("no metadata device argument given");
         if (dataPath === undefined && !check) {
           throw new UsageError("no data device argument given");
@@ -73,7 +77,7 @@ export const command: CommandSpec = {
           throw errnoError(EINVAL);
         }
         if (found.length > 0) throw new Refusal(EINVAL, found);
-        if (data !== null && !force) await refuseSignatures(data);
+        if (data !== null) await checkOverwrite(data, force);
         if (check) return printLine("All checks passed.");
         closeImages(data!);
         writeEmptyData(meta, data!, superBlock);

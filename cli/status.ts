@@ -9,7 +9,7 @@ import { answerParent, isChild, statusByChild } from "./status/child.ts";
 import { damageRows } from "./status/damage.ts";
 import { waysOf } from "./status/fence_method.ts";
 import { type Found, localMounts } from "./status/gather.ts";
-import { whyNotMounted } from "./status/not_mounted.ts";
+import { missingVolumes, whyNotMounted } from "./status/not_mounted.ts";
 import { type BlindStatus, HEALTHS, type Status } from "./status/verdict.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
@@ -37,6 +37,7 @@ export const command: CommandSpec = {
             failures.push(new FsError(e.errno, `${mount.mountpoint}: ${e.message}`));
           }
         }
+        if (mountpoint === undefined) failures.push(...missingVolumes());
         const json = (s: Status | BlindStatus) =>
           JSON.stringify({ ...s, ...jsonText("mountpoint", s.mountpoint) });
         for (const line of options.json ? all.map(json) : all.flatMap(linesOf)) printLine(line);

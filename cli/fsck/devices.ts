@@ -137,7 +137,7 @@ export function reasonAgainstPair(meta: BlockDevice, data: BlockDevice): string 
 }
 
 /** Returns the device's signature, or undefined if it has none or cannot be read. */
-function signatureOf(dev: BlockDevice): Signature | undefined {
+export function signatureOf(dev: BlockDevice): Signature | undefined {
   try {
     return findSignature(dev);
   } catch (e) {

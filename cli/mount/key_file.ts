@@ -10,10 +10,11 @@ import { open } from "node:fs/promises";
 import { isAbsolute, resolve } from "node:path";
 import { EACCES, EINVAL, EIO, ENOENT, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { exists, realPath } from "../../fs/sys/paths.ts";
+import { exists } from "../../fs/sys/paths.ts";
 import { type ClusterKey, deriveKey, NO_KEYS } from "../../net/keys/keyring.ts";
 import { editedText } from "../terminal/edited.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
+import { liesBelow } from "./paths.ts";
 
 const MIN_CHARACTERS = 32;
 const MAX_KEYS = 8;
@@ -29,10 +30,8 @@ export function keyFilePath(given: string, mountpoint: string): string {
   if (!isAbsolute(given) && given.length >= MIN_CHARACTERS && !exists(given)) {
     throw new FsError(ENOENT, "cluster_key: no such file; give the path of a file, not a key");
   }
-  const path = resolve(given), below = realPath(mountpoint).replace(/\/?$/, "/");
-  if (path.startsWith(below) || realPath(path).startsWith(below)) {
-    throw refusal(path, EINVAL, "the mount would cover it");
-  }
+  const path = resolve(given);
+  if (liesBelow(path, mountpoint)) throw refusal(path, EINVAL, "the mount would cover it");
   return path;
 }
 

@@ -5,6 +5,7 @@
 
 import { mountName } from "../../format/mount_name.ts";
 import { printable } from "../../format/text.ts";
+import { evidenceOfUse } from "../../fs/check/in_use.ts";
 import { requireMetadev } from "../../fs/engine/options.ts";
 import { checkFuse, checkMountable, isDead, ownMountAt } from "../../fs/fuse/mount.ts";
 import { recordAt } from "../../fs/live/mount_records.ts";
@@ -19,12 +20,13 @@ import { checkCanBind, checkNotLed, findOwnSlot, hasOneSlot, openGuarded } from 
 import { keyFilePath } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import { ownSlot } from "./own_slot.ts";
-import { checkNotCovered } from "./paths.ts";
+import { checkFenceOutside, checkNotCovered } from "./paths.ts";
 import { sweepDead } from "./record.ts";
 import { joining, newRid, refuseReserved, Registration, sharedDisk } from "./registration.ts";
 import { type MountEvents, type MountParams, RunningMount } from "./running.ts";
 import { isReadOnly } from "../../fs/engine/generic_options.ts";
 import { refuseReadOnly } from "../terminal/devices.ts";
+import { refuseIfWritten } from "../terminal/other_writers.ts";
 import { checkOwnProc, protectFromMemoryPressure } from "./host.ts";
 import { keysForMount } from "./volume_key.ts";
 
@@ -39,6 +41,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
   if (options.clusterKey !== "") {
     options.clusterKey = keyFilePath(options.clusterKey, params.mountpoint);
   }
+  checkFenceOutside(options.fenceRun, params.mountpoint);
   await useFastCrc32c();
   const guarded = await openGuarded(options.metadevPath, params.dataPath);
   let registration: Registration | null = null;
@@ -47,6 +50,9 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
     refuseReadOnly(guarded.meta);
     if (!isReadOnly(options.vfs)) refuseReadOnly(guarded.data);
     const { fsid } = guarded.volume;
+    if (options.assumeFenced && evidenceOfUse(guarded.meta).length > 0) {
+      await refuseIfWritten(guarded.meta, "mount without assume_fenced, or switch that host off");
+    }
     const keys = await keysForMount(guarded, options);
     const records = new HostRecords(stateDir(), fsid);
     sweepDead(runtimeDir());

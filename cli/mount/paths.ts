@@ -1,5 +1,9 @@
-/** Guards the runtime and state directories, in which a mount keeps its log and its records. */
+/**
+ * Guards the paths that a mount needs outside its volume: the runtime and state directories, in
+ * which it keeps its log and its records, and its fence command.
+ */
 
+import { resolve } from "node:path";
 import { EINVAL, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { runtimeDir, stateDir } from "../../fs/sys/host_dirs.ts";
@@ -34,4 +38,20 @@ export function writingTo(dir: string, write: () => void): void {
     if (errno === undefined) throw e;
     throw new FsError(errno, `cannot keep the mount's records in ${dir}: ${strerror(errno)}`);
   }
+}
+
+/** Whether an absolute path lies below the mount point, as it is written or through a link. */
+export function liesBelow(path: string, mountpoint: string): boolean {
+  const dirs = [resolve(mountpoint), realPath(mountpoint)].map((dir) => dir.replace(/\/?$/, "/"));
+  return dirs.some((dir) => path.startsWith(dir) || realPath(path).startsWith(dir));
+}
+
+/** Refuses a fence command in the volume, which is blocked until that command has run. */
+export function checkFenceOutside(fenceRun: string, mountpoint: string): void {
+  if (fenceRun === "" || !liesBelow(resolve(fenceRun), mountpoint)) return;
+  throw new FsError(
+    EINVAL,
+    `fence_run ${fenceRun}: lies in the volume, which is blocked while a host needs fencing: ` +
+      "move it, for example to /etc/scoutfs",
+  );
 }

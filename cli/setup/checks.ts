@@ -19,6 +19,7 @@ import { unprovenMounts } from "../fenced/was_here.ts";
 import { checkCanBind } from "../mount/guard.ts";
 import { readKeys } from "../mount/key_file.ts";
 import { withNetwork } from "../mount/network.ts";
+import { checkFenceOutside } from "../mount/paths.ts";
 import { keysIn } from "../mount/volume_key.ts";
 import { statusByChild } from "../status/child.ts";
 import { type Found, reportsOf } from "../status/gather.ts";
@@ -61,6 +62,7 @@ export async function examine(
     const options = parseMountOptions(volume.options),
       cluster = clusterOn(volume, options.fence === "scsi");
     found.push(ok(`both devices belong to the volume ${ridText(cluster.fsid)}`));
+    checkFenceOutside(options.fenceRun, volume.mountpoint);
     found.push(...unstableNames([volume.meta, volume.data]).map(warning));
     const keys = options.clusterKey === ""
       ? keysIn(cluster.keyRecord, cluster.fsid)
@@ -95,7 +97,7 @@ export async function examine(
     if (own !== undefined) {
       found.push(...await fencing(options, ipv4Text(own.addr), cluster, dir, force));
     }
-    found.push(...exposedPasswords(options.fenceRun, dir).map(warning));
+    found.push(...exposedPasswords(options.fenceRun, dir).map(error));
     if (!isSingleHost) found.push(clockFinding());
   } catch (e) {
     if (!(e instanceof FsError)) throw e;

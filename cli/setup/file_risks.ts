@@ -1,4 +1,4 @@
-/** Finds risks that `scoutfs setup` warns of: unstable device names, and exposed password files. */
+/** Finds risks that `scoutfs setup` reports: unstable device names, and exposed password files. */
 
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { fenceFilesOf } from "../fenced/host_table.ts";
@@ -25,7 +25,7 @@ export function unstableNames(
 }
 
 /**
- * Warns of a fence command's password files that other users can read or write. All its files
+ * Reports a fence command's password files that other users can read or write. All its files
  * except the first, the table of hosts, hold passwords.
  */
 export const exposedPasswords = (run: string, dir: string): string[] =>

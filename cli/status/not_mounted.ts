@@ -3,10 +3,13 @@
  * `scoutfs setup --check`. No device is read here, because a device may hang.
  */
 
-import { exists } from "../../fs/sys/paths.ts";
+import { ENOENT } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { mountTable } from "../../fs/sys/mount_table.ts";
+import { exists, realPath } from "../../fs/sys/paths.ts";
 import { lastFailureAt } from "../mount/failure_note.ts";
-import type { Definition } from "../setup/definitions.ts";
-import { ask } from "../setup/systemd.ts";
+import { definedVolumes, type Definition, runningMount } from "../setup/definitions.ts";
+import { ask, isEnabled } from "../setup/systemd.ts";
 import { devicePath } from "../terminal/device_tags.ts";
 import { localDiskProblems } from "./local_disks.ts";
 
@@ -49,4 +52,26 @@ export function whyNotMounted(volume: Definition): string[] {
   const isStopped =
     ask("systemctl", "show", "--value", "-p", "ActiveState", unit).said === "inactive";
   return isStopped ? [`its unit is stopped: run \`systemctl start ${unit}\``] : [];
+}
+
+/**
+ * Returns an error for each volume that this host mounts at boot, but that is not mounted. Only
+ * root sees the mounts of such volumes, so other users get none.
+ */
+export function missingVolumes(): FsError[] {
+  if (Deno.uid() !== 0) return [];
+  const isMounted = (volume: Definition) =>
+    runningMount(volume) !== undefined ||
+    mountTable().some(({ target, type }) =>
+      target === realPath(volume.mountpoint) && /scoutfs/.test(type)
+    );
+  const isWanted = ({ unit, options }: Definition) =>
+    unit === null ? !/(^|,)(noauto|x-systemd\.automount)(,|$)/.test(options) : isEnabled(unit);
+  return definedVolumes().filter((volume) => !isMounted(volume) && isWanted(volume)).map((volume) =>
+    new FsError(
+      ENOENT,
+      [`${volume.mountpoint}: is not mounted, though ${volume.source} asks for it`]
+        .concat(whyNotMounted(volume)).join("; "),
+    )
+  );
 }

@@ -1,18 +1,41 @@
 /**
  * Keeps the commands that overwrite a device or an image file from destroying another filesystem by
- * accident: `mkfs`, `metarestore` and `prepare-empty-data-device`. Each skips the check with -f.
+ * accident: `mkfs`, `metarestore` and `prepare-empty-data-device`. One -f overwrites a
+ * filesystem, and a second one a volume that another host may have mounted.
  */
 
-import { EINVAL } from "../../format/errno.ts";
+import { QUORUM_BLKNO, QUORUM_BLOCKS, SM_SIZE } from "../../format/constants.ts";
+import { EBUSY, EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { BlockDevice } from "../../fs/sys/device.ts";
 import { exactCommand } from "../../fs/sys/programs.ts";
 import { findSignature } from "../../fs/volume/signatures.ts";
+import { signatureOf, useOf } from "../fsck/devices.ts";
+import { refuseIfWritten } from "./other_writers.ts";
+
+/** Counts how often an option is given. The parser's types call the count `true`, so convert it. */
+export const countUses = (_: string, before: number | undefined): number => (before ?? 0) + 1;
+
+/** Throws FsError unless the device may be overwritten. `force` is the number of -f options. */
+export async function checkOverwrite(dev: BlockDevice, force: number): Promise<void> {
+  if (force === 0) return await refuseSignatures(dev);
+  // The caller holds the lock of an image file, so only a block device can be mounted elsewhere.
+  if (!dev.isBlockDevice || dev.size < (QUORUM_BLKNO + QUORUM_BLOCKS) * SM_SIZE) return;
+  if (signatureOf(dev)?.kind !== "scoutfs") return;
+  const { reasons, ended } = useOf(dev);
+  if (reasons.length === 0 || ended) return;
+  if (force > 1) return await refuseIfWritten(dev, "unmount it there");
+  throw new FsError(
+    EBUSY,
+    `${dev.name}: may be mounted on another host, since ${reasons[0]}: unmount it there, or give ` +
+      "-f twice if that host is off",
+  );
+}
 
 /**
  * Refuses a device on which blkid(8) or `findSignature` finds a filesystem or a partition table.
  */
-export async function refuseSignatures(dev: BlockDevice): Promise<void> {
+async function refuseSignatures(dev: BlockDevice): Promise<void> {
   const ours = findSignature(dev);
   const found = ours?.kind === "scoutfs" ? ours : await askBlkid(dev.name) ?? ours;
   if (found === undefined) return;

@@ -63,6 +63,8 @@ const RUNNING = String.raw`
   tool ipmitool 'echo Chassis Power is on'; ipmi=$(dirname "$PROGRAM")/packaging/fence/ipmi
   table() { printf '127.0.0.%s\n' "$@" >/etc/scoutfs/bmc; }
   mkdir /etc/scoutfs; echo secret >/etc/scoutfs/bmc.password; table '1 a' '2 b' '3 c' '13 c'
+  chmod 644 /etc/scoutfs/bmc.password; refused 'other users can read.*nothing was changed' meta data vol --fence $ipmi
+  chmod 600 /etc/scoutfs/bmc.password
   setup meta data vol --fence $ipmi; . /etc/scoutfs/vol.conf; mkdir second client
   member() { exec "$DENO" run -A --no-check "$PROGRAM" mount -f -o metadev_path=$3,$OPTIONS,server_addr=127.0.0.$1:$PORT $4 $2; }
   # Detached while it is open here, a loop device goes with its last user.

@@ -32,7 +32,12 @@ const ONE_MEMBER = String.raw`
   cure="scoutfs fenced --was-here $PWD/meta"
   says "$cure" up; says "$cure" scoutfs status; says "$cure" scoutfs setup --check
   says 'asks before it acts' $cure; says 'not a metadata device' scoutfs fenced --was-here data -y
-  $cure --yes; up; grep kept vol/f; scoutfs status; scoutfs umount vol
+  $cure --yes; up; grep kept vol/f; scoutfs status
+  echo "$PWD/d2 $PWD/second scoutfs metadev_path=$PWD/m2,_netdev 0 0" >/etc/fstab
+  says 'second: is not mounted, though /etc/fstab .*waits for the device' scoutfs status
+  scoutfs status vol; sed -i s/_netdev/noauto/ /etc/fstab; scoutfs status; : >/etc/fstab
+  scoutfs umount vol
+  says 'lies in the volume' scoutfs mount -o $options,fence_run=$PWD/vol/fence data vol
   says 'is mounted on this host$' scoutfs status; [ ! -e fenced ]`;
 
 const TWO_MEMBERS = String.raw`

@@ -345,7 +345,7 @@ export class Site implements AsyncDisposable {
 
   /** Makes an empty volume in place of the one that nobody has mounted. */
   replaceVolume(): Promise<void> {
-    return this.#onDisks(`${this.#mkfs} -f`);
+    return this.#onDisks(`${this.#mkfs} -ff`);
   }
 
   get #mkfs(): string {

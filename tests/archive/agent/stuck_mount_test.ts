@@ -29,9 +29,12 @@ fcntl.ioctl(fd, 0x4018e803, struct.pack("3Q", 0, 4096, version))'
   fails 1 'quota' touch $MNT/d/old/more
   archive stage $MNT/f; cmp large $MNT/f
   has "$(archive release --wait $MNT/new)" 'released 1 file'
-  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" $1 2>&1; }
+  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" "$@" 2>&1; }
   is "$(raw $MNT/f)" ''
-  has "$(raw $MNT/raw)" "^warning: the archive has no copy of $MNT/raw"
+  fails 1 "^$MNT/raw: the archive has no copy of it.*--force" raw $MNT/raw
+  mkdir -p bound; touch bound/raw; mount --bind $MNT/raw bound/raw
+  fails 1 'has no copy' raw bound/raw; umount bound/raw; is "$(cat $MNT/raw)" raw
+  is "$(raw $MNT/raw --force)" ''
   fails 2 'critical: no good copy is known of 1 offline file' archive status
   echo 'root_only = false' >>$TOML; archive init; release
   down`,
