@@ -44,6 +44,8 @@ export interface AttachmentEvents {
   readonly onMoved: (mountpoint: string) => void;
   /** Fails the calls that wait for offline data or for space. */
   readonly endWaits: () => Promise<unknown>;
+  /** Whether the kernel may hold stores to mappings that have not reached the mount. */
+  readonly hasStores: () => Promise<boolean>;
   /** Begins a commit of all that was written so far. */
   readonly commit: () => void;
   /** Resolves once the fs worker will treat an aborted FUSE connection as an orderly unmount. */
@@ -156,7 +158,7 @@ export class Attachment {
     while (this.#kernel !== null && performance.now() < end) {
       if (kernel.places().length > 0) void endWaits();
       await pause(RETRY.everyMs);
-      if (this.#kernel !== null) await kernel.unmount(false);
+      if (this.#kernel !== null) await this.#unmountIfIdle(kernel);
     }
     this.#isUnmounting = false;
     if (this.#kernel === null) return;
@@ -164,9 +166,19 @@ export class Attachment {
     else await this.#cutOff(kernel);
   }
 
+  /**
+   * Unmounts, and returns null or the reason for the failure. Without a block device, an unmount
+   * discards the write-outs that the kernel has queued, so the mount counts as busy until they have
+   * come.
+   */
+  async #unmountIfIdle(kernel: KernelMount): Promise<string | null> {
+    if (!this.blockDevice && await this.#events.hasStores()) return "busy with a mapped file";
+    return await kernel.unmount(false);
+  }
+
   /** Tries to unmount. Returns a description of what keeps the mount alive, or null. */
   async #tryUnmount(kernel: KernelMount): Promise<string | null> {
-    const why = await kernel.unmount(false);
+    const why = await this.#unmountIfIdle(kernel);
     if (why !== null) return `${why.includes("busy") ? "the mount is busy" : why}; it goes on`;
     const holders = this.#kernel === null ? "" : await describeHolders(kernel);
     return holders === "" ? null : `it is unmounted here; it goes on${holders}`;

@@ -52,7 +52,10 @@ import { leaderGuard } from "./volume_key.ts";
  * the delay.
  */
 const RELEASE_MS = 300;
-/** If the cluster is silent for this long during the last commit, DESTROY is answered anyway. */
+/**
+ * If the cluster is silent for this long during the last commit, DESTROY is answered, provided that
+ * the commit holds no changes.
+ */
 const SILENCE_MS = 2_000;
 
 /** The interval at which the connection's state is checked, and reported for `scoutfs status`. */
@@ -141,6 +144,7 @@ class FsWorker {
   readonly #departure: Departure;
   readonly #handOver: Question<void>;
   #session: FuseSession | null = null;
+  #hasStores = (): boolean => false;
   #device = "";
   /** Whether an orderly unmount must begin with DESTROY, as it does on a block device. */
   #expectsDestroy = false;
@@ -201,6 +205,8 @@ class FsWorker {
         return this.#context.tell({ is: "cutOffExpected" });
       case "measure":
         return void this.#measure();
+      case "findStores":
+        return this.#context.tell({ is: "storesFound", mayExist: this.#hasStores() });
       case "endWaits":
         return this.#endWaits();
       case "released":
@@ -223,7 +229,7 @@ class FsWorker {
     };
     this.#device = device;
     this.#expectsDestroy = blockDevice;
-    this.#session = serve({
+    const served = serve({
       fs,
       reactor,
       calls: new BlockingCalls(reactor, (start) => tell({ is: "shortOfThreads", start })),
@@ -240,6 +246,8 @@ class FsWorker {
       onDestroy: () => this.#destroy(),
       onEnd: (why) => this.#sessionEnded(why),
     });
+    this.#session = served.session;
+    this.#hasStores = served.hasStores;
     failWhilePaused(fs, this.#session);
   }
 
@@ -283,10 +291,7 @@ class FsWorker {
     void this.#leave();
     if (!await this.#commitsNow()) {
       return log(
-        this.#parts.fs.trans.nothingToCommit
-          ? "the cluster does not answer; everything is committed, it is left in the background"
-          : "warning: the cluster does not answer; the last changes are NOT committed yet: " +
-            'keep this host running until the log says "unmounted"',
+        "the cluster does not answer; everything is committed, it is left in the background",
       );
     }
     if (await Promise.race([this.#released.promise, sleep(reactor, RELEASE_MS)])) return;
@@ -297,15 +302,23 @@ class FsWorker {
   }
 
   /**
-   * Waits for the last commit. Returns false if the commit depends on other hosts that are silent.
+   * Waits for the last commit. Returns false if it is empty, and depends on other hosts that are
+   * silent. A commit with changes is awaited without a limit.
    */
   async #commitsNow(): Promise<boolean> {
-    const { link } = this.#parts, committed = this.#committed.promise.then(() => true);
-    for (;;) {
+    const { link, fs } = this.#parts, committed = this.#committed.promise.then(() => true);
+    for (let hasWarned = false;;) {
       const heard = link.framesReceived, waited = link.waitsForOtherHosts;
       const look = sleep(this.#context.reactor, waited ? SILENCE_MS : RELEASE_MS);
       if (await Promise.race([committed, look])) return true;
-      if (waited && link.waitsForOtherHosts && link.framesReceived === heard) return false;
+      if (!waited || !link.waitsForOtherHosts || link.framesReceived !== heard) continue;
+      if (fs.trans.nothingToCommit) return false;
+      if (hasWarned) continue;
+      hasWarned = true;
+      this.#context.log(
+        "warning: the cluster does not answer, so umount waits; " +
+          "`scoutfs umount -f` would discard the last changes",
+      );
     }
   }
 

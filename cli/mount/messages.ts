@@ -76,6 +76,8 @@ export type ToFs =
   | { do: "expectCutOff" }
   /** Collect the values for a scrape of the metrics. */
   | { do: "measure" }
+  /** Tell whether the kernel may hold stores to mappings that have not reached the mount. */
+  | { do: "findStores" }
   /** Fail the calls that wait for offline data or for space. */
   | { do: "endWaits" }
   /** Main has stopped the rest of the mount, so DESTROY can be answered. */
@@ -154,6 +156,7 @@ export type ToMain =
   | { is: "keyRefused"; refusal: KeyRefusal }
   | { is: "shortOfThreads"; start: ThreadStart }
   | { is: "measured"; scrape: Scrape }
+  | { is: "storesFound"; mayExist: boolean }
   | { is: "waitsEnded" }
   | { is: "cutOffExpected" }
   /** The fs worker has answered the kernel's handshake. */

@@ -133,6 +133,8 @@ export class RunningMount {
       log: this.#log,
       onMoved: (mountpoint) => this.#publication.moved(mountpoint),
       endWaits: () => this.#workers.ask({ do: "endWaits" }, "waitsEnded"),
+      hasStores: async () =>
+        (await this.#workers.ask({ do: "findStores" }, "storesFound")).mayExist,
       commit: () => this.#workers.send("fs", { do: "commit" }),
       expectCutOff: () => this.#workers.ask({ do: "expectCutOff" }, "cutOffExpected"),
     });

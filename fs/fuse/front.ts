@@ -75,6 +75,8 @@ export interface Front {
   readonly isPending: (ino: number) => boolean;
   /** Resolves when the kernel has no more dirty pages to send us. Await this at DESTROY. */
   readonly drained: () => Promise<void>;
+  /** Whether the kernel may have dirty pages to send us. */
+  readonly hasStores: () => boolean;
   /** Does what sync(2) asks for, on a mount to which the kernel sends no SYNCFS. */
   readonly commitAll: () => Promise<void>;
 }
@@ -110,6 +112,7 @@ export function assembleFront(parts: FrontParts): Front {
     onInterrupt,
     isPending: (ino) => pending.has(ino),
     drained: () => context.cache.allReleased(),
+    hasStores: () => context.cache.mayHaveDirtyPages,
     commitAll: () => commitAll(context),
   };
 }

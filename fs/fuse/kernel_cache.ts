@@ -288,6 +288,11 @@ export class KernelCache {
     return this.#writable.has(ino);
   }
 
+  /** Whether `mayBeDirty` is true of any file. */
+  get mayHaveDirtyPages(): boolean {
+    return this.#writable.size > 0;
+  }
+
   /** Records that a READ which fills pages has to wait. Call the result just before the answer. */
   fillWaits(ino: number, offset: number, length: number): () => void {
     const end = this.#pages.wait(ino, offset, length);

@@ -13,7 +13,7 @@ import type { SystemReactor } from "../sys/reactor.ts";
 import { leaseHost } from "../sys/reply_watch.ts";
 import * as abi from "./abi.ts";
 import { backgroundLimit } from "./connection_limits.ts";
-import { assembleFront } from "./front.ts";
+import { assembleFront, type Front } from "./front.ts";
 import { type HiddenDirectory, isHiddenNode } from "./hidden_tree.ts";
 import { answerInit, type KernelFeatures, newestKernel } from "./init.ts";
 import type { KernelOffer } from "./kernels.ts";
@@ -66,8 +66,12 @@ export interface ServeOptions {
   hiddenFiles?: HiddenDirectory;
 }
 
+export interface Served extends Pick<Front, "hasStores"> {
+  readonly session: FuseSession;
+}
+
 /** Begins to serve. */
-export function serve(options: ServeOptions): FuseSession {
+export function serve(options: ServeOptions): Served {
   const { fs, reactor, calls, fd, device, log, onEnd } = options;
   const kernel = newestKernel();
   const receive = () => session.receive();
@@ -83,7 +87,7 @@ export function serve(options: ServeOptions): FuseSession {
     log,
     onFailed: (e) => fs.fail(e),
   });
-  const { handlers, onInterrupt, isPending, drained, commitAll } = assembleFront({
+  const { handlers, onInterrupt, isPending, drained, hasStores, commitAll } = assembleFront({
     fs,
     kernel,
     notifier,
@@ -136,7 +140,7 @@ export function serve(options: ServeOptions): FuseSession {
     onInterrupt,
     onIoError: (req, e) => noteFailedFile(fs, req, e),
   });
-  return session;
+  return { session, hasStores };
 }
 
 function noteFailedFile({ damage }: Fs, { opcode, ino, lastName }: FuseRequest, e: FsError): void {

@@ -113,24 +113,59 @@ hostsTest(
 
 // On a small device the total of inodes follows the free space, which any commit changes.
 const ROOMY = { count: 2, bytes: 2 ** 33 };
-hostsTest("df and umount do not wait for a server that is silent", ROOMY, async (hosts) => {
-  const [a, b] = hosts;
-  await a.mount();
-  await b.mount("rw");
-  const df = () => b.sh("stat -f -c '%b %c %i %d' .");
-  await b.sh("touch one two; sync .");
-  const before = await df();
-  await b.sh("echo kept > one; ls");
-  const [pid] = a.servers(), server = processOf(pid);
-  signal(server, "SIGSTOP");
-  await until(() => /^State:.T/m.test(Deno.readTextFileSync(`/proc/${pid}/status`)), "its stop");
-  assert.equal(await df(), before);
-  await b.umount();
-  await until(() => b.logged("the cluster does not answer"), "the log to say so");
-  signal(server, "SIGCONT");
-  await b.ended();
-  assert.equal(await a.sh("cat one"), "kept\n");
-  await leaveClean(hosts);
+hostsTest(
+  "df does not wait for a silent server, and umount waits for its commit",
+  ROOMY,
+  async (hosts) => {
+    const [a, b] = hosts;
+    await a.mount();
+    await b.mount("rw");
+    const df = () => b.sh("stat -f -c '%b %c %i %d' .");
+    await b.sh("touch one two; sync .");
+    const before = await df();
+    await b.sh("echo kept > one; ls");
+    const [pid] = a.servers(), server = processOf(pid);
+    signal(server, "SIGSTOP");
+    await until(() => /^State:.T/m.test(Deno.readTextFileSync(`/proc/${pid}/status`)), "its stop");
+    assert.equal(await df(), before);
+    let hasReturned = false;
+    const unmounted = b.umount().then(() => hasReturned = true);
+    try {
+      await until(() => hasReturned || b.logged("so umount waits"), "the log to say so");
+      assert.ok(!hasReturned);
+    } finally {
+      signal(server, "SIGCONT");
+    }
+    await unmounted;
+    await b.ended();
+    assert.equal(await a.sh("cat one"), "kept\n");
+    await leaveClean(hosts);
+  },
+);
+
+hostsTest("without a leader, umount waits only for changes, and -f ends that", {
+  count: 3,
+  members: 1,
+}, async (hosts) => {
+  const [leader, writer, idle] = hosts;
+  await leader.mount("quorum_slot_nr=0");
+  await idle.mount("rw");
+  await writer.mount("commit=3600");
+  await writer.sh("echo uncommitted >file");
+  await leader.crash();
+  const waiting = writer.umount();
+  try {
+    await until(() => writer.logged("so umount waits"), "the log to say so");
+  } finally {
+    const forced = await writer.scoutfs("umount", "-f", writer.mnt);
+    assert.equal(forced.code, 0, forced.err);
+  }
+  await waiting;
+  await writer.ended();
+  // Without -c, umount(8) first asks for the attributes of the root, which needs a lock.
+  await idle.umount("-c");
+  await until(() => idle.logged("everything is committed"), "the log to say so");
+  await idle.crash();
 });
 
 hostsTest("with sync and dirsync, names are durable at once", { count: 1 }, async ([a]) => {

@@ -76,6 +76,19 @@ for (const loop of [true, false]) {
 }
 
 mountTest(
+  "without a block device, SIGTERM keeps the stores of a program that has just ended",
+  {},
+  async (v) => {
+    await v.mount("", { SCOUTFS_LOOP: "0" });
+    await v.sh(`cd /; (cd ${v.mnt}; ${SCATTERED_STORES}); kill ${v.servers()[0]}`);
+    await until(() => v.servers().length === 0, "the mount to end");
+    await v.mount();
+    assert.equal(await v.sh("tr -d '\\0' <f | wc -c"), "4096\n");
+    await v.umountAndWait();
+  },
+);
+
+mountTest(
   "a write that fails keeps the stores to its page",
   { dataBytes: 256 << 20 },
   async (v) => {
