@@ -39,6 +39,7 @@ import { DataWaiters } from "./data_waiters.ts";
 import { DEFAULT_ENGINE_LIMITS, type EngineLimits, type MountOptions } from "./options.ts";
 import { ReadMemos } from "./read_memos.ts";
 import { InodeRefs } from "./refs.ts";
+import { PageBlocks } from "./page_blocks.ts";
 import type { Reservation } from "./reservations.ts";
 import { Roots } from "./roots.ts";
 import { Scratch } from "./scratch.ts";
@@ -143,6 +144,7 @@ export abstract class Fs {
    * removes an entry when the kernel forgets the inode.
    */
   readonly reservations = new Map<number, Reservation>();
+  readonly pageBlocks = new PageBlocks();
   readonly writers: OpenWriters;
   readonly scratch = new Scratch();
   readonly quota: Quota;

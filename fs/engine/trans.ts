@@ -264,6 +264,12 @@ export class Trans implements Transactions {
     return !lt.metaAvail.isLow && !lt.dataAvail.isLow && data.available >= 4 * dataBlocks;
   }
 
+  /** Whether this mount has fewer than `blocks` free data blocks, and the server is low too. */
+  isShortOfData(blocks: number): boolean {
+    const { lt, data } = this.#opened();
+    return lt.dataAvail.isLow && data.available < blocks;
+  }
+
   /**
    * Sets the function that is called when an operation runs out of space. That function should wait
    * a limited time for pending deletions to free some.

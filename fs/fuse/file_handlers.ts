@@ -77,6 +77,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     writeOuts.releaseArrived();
     if (endsWriter(req)) fs.writers.closed(req.ino);
     cache.released(req.ino, req.u32(8), req.node !== req.ino);
+    context.unused.released(req.ino);
     fs.refs.release(req.ino);
     sizes.closed(req.ino);
     return 0;

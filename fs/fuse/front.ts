@@ -38,6 +38,7 @@ import type { Remounts } from "./remounts.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Handler } from "./session.ts";
 import { SizeProbes } from "./size_probes.ts";
+import { UnusedBlocks } from "./unused_blocks.ts";
 import { WaitBudget } from "./wait_budget.ts";
 import { WaitingCallers } from "./waiting_callers.ts";
 import { type WriteOutParts, WriteOuts } from "./write_outs.ts";
@@ -148,6 +149,7 @@ function contextOf(parts: FrontParts): ServeContext {
     listers: new Listers(),
     times: new AccessTimes(fs, remounts, notifier),
     fills: new PageFills(waiters, clock, parts.threads, kernel.pageBytes),
+    unused: new UnusedBlocks(fs, cache),
     get readOnly() {
       return remounts.readOnly;
     },

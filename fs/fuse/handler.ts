@@ -12,6 +12,7 @@ import type { PageFills } from "./page_fills.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Handler } from "./session.ts";
 import type { Listers } from "./listers.ts";
+import type { UnusedBlocks } from "./unused_blocks.ts";
 import type { WriteOuts } from "./write_outs.ts";
 
 /** What every handler may use. */
@@ -26,6 +27,7 @@ export interface ServeContext {
   readonly notifier: KernelNotifier & NameNotifier & QueueNotifier;
   readonly writeOuts: WriteOuts;
   readonly fills: PageFills;
+  readonly unused: UnusedBlocks;
   readonly readOnly: boolean;
   readonly kernel: KernelFeatures;
   /** Whether sync(2) reaches us, which needs a mount on a block device and a new enough kernel. */

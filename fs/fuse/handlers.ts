@@ -29,7 +29,8 @@ const FSYNC_FDATASYNC = 1;
 export function requestHandlers(context: ServeContext): HandlerTable {
   const { fs, cache } = context;
   const handlers: HandlerTable = [];
-  fs.onInvalidateInodes = (first, last, mode) => cache.revoked(first, last, mode);
+  fs.onInvalidateInodes = (first, last, mode) =>
+    context.unused.revoked(first, last, () => cache.revoked(first, last, mode));
   fs.recallNames = (first) => context.leases.recall(first);
   const { onUnused } = fs.refs;
   fs.refs.onUnused = (ino, unlinked) => {
@@ -74,7 +75,7 @@ export function requestHandlers(context: ServeContext): HandlerTable {
     return until(req, cache.queuedWriteOuts()).then(() => sync(req));
   };
   handlers[abi.SYNCFS] = syncedAll;
-  fs.beforeStop = () => context.times.flush();
+  fs.beforeStop = () => context.unused.stop().then(() => context.times.flush());
   // Refuse copy_file_range, so that the kernel falls back to its generic code
   // (items-and-operations §22.4).
   handlers[abi.COPY_FILE_RANGE] = unsupported;

@@ -17,6 +17,9 @@
  *   a page without any request. While an inode is open for writing here, its pages are filled under
  *   the WRITE lock (`fillMode`). The first such open drops all older pages. The pages are also
  *   dropped when the WRITE lock is lost or downgraded to READ.
+ * - Every page that can be dirty has its blocks. While a file can be mapped for writing
+ *   (`isMappable`), a READ allocates the holes of its pages. The first open that allows such a
+ *   mapping drops all older pages too.
  * - Opens of aliases (aliases.ts) do not count for that rule, since aliases have no pages.
  *   Otherwise a page fault would need the whole file online whenever an agent has it open to stage
  *   one part.
@@ -72,6 +75,8 @@ const MAX_YIELDS = 8;
 
 /** Whether these open flags allow writing. */
 export const opensForWriting = (flags: number): boolean => (flags & O_ACCMODE) !== 0;
+/** Whether a handle that can write can also be mapped. */
+const canMap = (flags: number): boolean => (flags & O_ACCMODE) !== O_WRONLY;
 
 export interface KernelCacheParts {
   readonly notifier: KernelNotifier;
@@ -91,8 +96,10 @@ export class KernelCache {
   readonly #writers = new Map<number, number>();
   /** Like `#writers`, but without the handles that were opened through aliases. */
   readonly #pageWriters = new Map<number, number>();
+  /** Like `#pageWriters`, but only the handles that can also read, as a mapping needs. */
+  readonly #mappers = new Map<number, number>();
   /**
-   * The inodes that have got their first writer, and whose older pages `beforeOpen` has yet to
+   * The inodes that have got their first writer or mapper, and whose older pages `beforeOpen` has yet to
    * drop.
    */
   readonly #newlyWritable = new Set<number>();
@@ -158,6 +165,8 @@ export class KernelCache {
     if (opensForWriting(flags) && !isAlias) {
       if (!this.#pageWriters.has(ino)) this.#newlyWritable.add(ino);
       count(this.#pageWriters, ino, 1);
+      if (canMap(flags) && !this.#mappers.has(ino)) this.#newlyWritable.add(ino);
+      if (canMap(flags)) count(this.#mappers, ino, 1);
     }
     const answer = this.#openFlags(ino, inode, flags);
     // Have the kernel keep the pages, because its own drop could come in the middle of a write
@@ -224,6 +233,7 @@ export class KernelCache {
     if (!opensForWriting(flags)) return;
     count(this.#writers, ino, -1);
     if (!isAlias) count(this.#pageWriters, ino, -1);
+    if (!isAlias && canMap(flags)) count(this.#mappers, ino, -1);
     if (this.#pageWriters.has(ino)) return;
     // The last writer is gone, so no write-out is under way: the kernel sends a RELEASE only after
     // the write-outs that use its handle are answered.
@@ -255,6 +265,11 @@ export class KernelCache {
   /** Returns the mode of the cluster lock that is needed to fill pages of `ino`. */
   fillMode(ino: number): number {
     return this.#pageWriters.has(ino) ? LOCK_WRITE : LOCK_READ;
+  }
+
+  /** Whether a program may map the file for writing, which it can do without a request. */
+  isMappable(ino: number): boolean {
+    return this.#mappers.has(ino);
   }
 
   /** Whether parked requests keep pages of `ino` locked. */
@@ -400,6 +415,16 @@ export class KernelCache {
   flush(ino: number, from = 0, to = WHOLE_FILE.to): Promise<void> | null {
     if (this.#filled.has(ino)) return this.#flush(ino, { from, to });
     return this.#emptying.get(ino) ?? null;
+  }
+
+  /** Like `flush` of each range, but waits only once for the write-outs. */
+  async flushRanges(ino: number, ranges: readonly ByteRange[]): Promise<void> {
+    // The kernel must first have the answers to the READs that have filled the pages.
+    await this.#notifier.answered();
+    const drop = async () => {
+      for (const { from, to } of ranges) await this.#pages.drop(ino, from, to);
+    };
+    await (this.mayBeDirty(ino) ? this.#awaitStores(ino, drop()) : drop());
   }
 
   /**

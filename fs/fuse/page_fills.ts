@@ -1,5 +1,5 @@
 /**
- * Manages the READs that fill the kernel's pages and wait for offline data.
+ * Manages the READs that fill the kernel's pages and wait for offline data, or for space.
  *
  * A page fault in offline data has to wait, as read(2) does. Read-ahead must not wait: nobody wants
  * that data yet, and its pages would stay locked until somebody stages it. The kernel sends the
@@ -13,7 +13,7 @@
  */
 
 import { EINTR } from "../../format/errno.ts";
-import type { DataWaiters, RequestId } from "../engine/data_waiters.ts";
+import { type DataWaiters, type RequestId, WAIT_SPACE } from "../engine/data_waiters.ts";
 import type { CallerThreads } from "../io/caller_threads.ts";
 import type { TimerId, Timers } from "../io/env.ts";
 import { errnoOf } from "../io/errors.ts";
@@ -83,11 +83,12 @@ export class PageFills {
     }
   }
 
-  /** Called when a request of any kind has begun to wait for offline data. */
+  /** Called when a request of any kind has begun to wait for offline data or for space. */
   waits(id: RequestId): void {
     const fill = this.#fills.get(id);
     if (fill === undefined || fill.timer !== null) return;
-    const errno = this.takeOver(fill) ? EINTR : this.#takeFailure(keyOf(fill));
+    const isOffline = this.waiters.get(id)?.op !== WAIT_SPACE;
+    const errno = isOffline && this.takeOver(fill) ? EINTR : this.#takeFailure(keyOf(fill));
     if (errno === undefined) this.#lookAfter(FIRST_LOOK_MS, id, fill);
     else this.waiters.interrupt(id, errno);
   }

@@ -1,16 +1,19 @@
 /**
  * Handles READ, which either goes directly into a caller's memory or fills the kernel's pages. The
  * kernel takes a short answer for the end of the file, and zeroes the rest of the pages. So a READ
- * that cannot be served in full must fail.
+ * that cannot be served in full must fail. So must a READ of pages that a program could store into,
+ * if their holes get no space. The program then gets SIGBUS.
  */
 
-import { EIO, EOVERFLOW } from "../../format/errno.ts";
+import { EINTR, EIO, EOVERFLOW } from "../../format/errno.ts";
 import { O_DIRECT } from "../../format/linux.ts";
 import { LOCK_READ } from "../../format/wire.ts";
 import { errnoError } from "../io/errors.ts";
 import { getattr } from "../ops/attr.ts";
 import { read, type ReadRequest } from "../ops/data.ts";
 import { MAX_FILE_SIZE } from "../ops/file.ts";
+import { allocatePages } from "../ops/page_space.ts";
+import { type SpaceWait, withSpace } from "../ops/space_waits.ts";
 import * as abi from "./abi.ts";
 import { run, type ServeContext } from "./handler.ts";
 import type { FuseRequest } from "./request.ts";
@@ -82,8 +85,38 @@ function readDirectly(context: ServeContext, req: FuseRequest, rq: ReadRequest):
   return done instanceof Promise ? done.then(() => 0) : 0;
 }
 
+/**
+ * Reads for a fill of pages. If the file can be mapped for writing, the same operation allocates
+ * the holes, after waiting for space as a write does. `isUsable` says whether the data will be sent.
+ */
+function readAllocating(
+  { fs, cache, kernel: { pageBytes }, unused }: ServeContext,
+  req: FuseRequest,
+  rq: ReadRequest,
+  memory: () => Uint8Array,
+  isUsable: () => boolean,
+): Answer {
+  let attempts = 0;
+  return withSpace<number>(fs, rq, (hasTurn) => {
+    let wait = null as SpaceWait | null;
+    rq.onRead = (op) => {
+      const isNeeded = cache.isMappable(rq.ino) && isUsable();
+      wait = isNeeded ? allocatePages(op, fs, { ...rq, pageBytes }, hasTurn) : null;
+    };
+    const ended = (length: number): number | SpaceWait => {
+      if (wait === null) unused.allocated();
+      // The blocks of read-ahead can be freed again between two turns, so it gets only one.
+      else if (hasTurn && rq.length > pageBytes) throw errnoError(EINTR);
+      return wait ?? length;
+    };
+    const read = readExactly(fs, req, rq, memory);
+    const done = attempts++ === 0 ? read : kept(req, read, memory);
+    return done instanceof Promise ? done.then(ended) : ended(done);
+  });
+}
+
 function fillPages(context: ServeContext, req: FuseRequest, rq: ReadRequest): Answer {
-  const { fs, cache, fills, sizes } = context, { ino, offset, length } = rq;
+  const { cache, fills, sizes } = context, { ino, offset, length } = rq;
   const range = { from: offset, to: offset + length };
   const memory = () => req.dataBuffer ?? context.takeData(req, length);
   // `fillMode` sets both variables at the moment at which the data is read.
@@ -102,7 +135,8 @@ function fillPages(context: ServeContext, req: FuseRequest, rq: ReadRequest): An
     toldEnd = end;
     return told;
   };
-  const first = readExactly(fs, req, rq, memory);
+  const readPages = () => readAllocating(context, req, rq, memory, () => change === null);
+  const first = readPages();
   let earlier = first instanceof Promise ? null : obstacle();
   if (!(first instanceof Promise) && earlier === null) {
     cache.filledByRead(ino, range, mode);
@@ -112,7 +146,7 @@ function fillPages(context: ServeContext, req: FuseRequest, rq: ReadRequest): An
     await first;
     for (earlier ??= obstacle(); earlier !== null; earlier = obstacle()) {
       await Promise.race([earlier, req.cancel.promise]);
-      await kept(req, readExactly(fs, req, rq, memory), memory);
+      await kept(req, readPages(), memory);
     }
     cache.filledByRead(ino, range, mode);
   };

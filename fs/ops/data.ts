@@ -64,6 +64,8 @@ export interface ReadRequest {
    * the pages through a mapping without our knowledge, so the whole file has to be online.
    */
   fillMode?: () => number;
+  /** Runs at the end of the operation that has read the data, and may apply changes. */
+  onRead?: (op: Op) => void;
 }
 
 export interface WriteRequest {
@@ -132,6 +134,7 @@ export function read(
     else awaitData(op, fs, coming);
     assert(loading !== null || parts.length === found, "a read found fewer bytes than there are");
     if (copy !== null) parts.moveTo(copy);
+    if (loading === null) rq.onRead?.(op);
     return found;
   };
   const once = () => fs.runner.run(run, rq.caller, rq.cancel);

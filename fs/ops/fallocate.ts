@@ -150,6 +150,7 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
     STEP_PIECES,
   );
   extents.account();
+  fs.pageBlocks.remove(rq.ino, progress.block, reached);
   noteReserved(fs, h, extents, { first: progress.block, end: reached });
   loss.apply();
   const size = Math.min(stop, reached * SM_SIZE);

@@ -1,6 +1,8 @@
 /**
  * Writes the pages that the kernel sends after a program has changed them through a mapping. Such a
- * write cannot wait for space, and the kernel does not repeat it.
+ * write cannot wait for space, and the kernel does not repeat it. So its pages got their blocks when
+ * they were filled (page_space.ts). They lack them only if the write-out comes after the mount has
+ * given up waiting for it.
  *
  * Invariants: each failure is reported (lost_writes.ts). If the data device is full, only the pages
  * that have no blocks are lost.
@@ -12,7 +14,7 @@ import type { Fs } from "../engine/fs.ts";
 import { FsError, NoDataSpaceError } from "../io/errors.ts";
 import { write, type WriteRequest } from "./data.ts";
 import { nextExtent } from "./extent_items.ts";
-import { getFile } from "./file.ts";
+import { blocksOf, getFile } from "./file.ts";
 import { reportLostWrite } from "./lost_writes.ts";
 
 /** Like `write`, but fails unless all of the data was written. */
@@ -22,6 +24,11 @@ export function writeOut(fs: Fs, rq: WriteRequest): number | Promise<number> {
     if (e instanceof NoDataSpaceError) await writeAllocatedParts(fs, rq);
     throw e;
   };
+  fs.pageBlocks.remove(
+    rq.ino,
+    Math.floor(rq.offset / SM_SIZE),
+    blocksOf(rq.offset + rq.data.length),
+  );
   try {
     const written = write(fs, rq);
     return written instanceof Promise ? written.catch(failed) : written;

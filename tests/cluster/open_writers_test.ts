@@ -13,14 +13,10 @@ fd = os.open("d/mapped", os.O_RDWR); os.posix_fallocate(fd, 0, 1 << 20); os.fsyn
 ctypes.CDLL(None).mmap(None, ctypes.c_size_t(1 << 20), 3, 1, fd, ctypes.c_long(0)); os.close(fd)
 print(flush=True); sys.stdin.read()`;
 
-/** Stores to eight pages on a full device. Only the third and fourth have blocks. */
+/** Only an administrator can map a file under retention, which then refuses the write-out. */
 const STORE = `
 import mmap, os
-fd = os.open("result", os.O_RDWR | os.O_CREAT)
-os.ftruncate(fd, 8 << 12); os.posix_fallocate(fd, 2 << 12, 2 << 12)
-# A busy leader may give its pool back only after the first try.
-for _ in range(3): os.system("fallocate -l 1T filler 2>/dev/null")
-with mmap.mmap(fd, 0) as pages: pages[:] = b"x" * len(pages)`;
+with mmap.mmap(os.open("result", os.O_RDWR), 0) as pages: pages[:] = b"x" * len(pages)`;
 
 hostsTest("another node's writers keep their files online, and a lost store shows everywhere", {
   count: 2,
@@ -52,14 +48,16 @@ hostsTest("another node's writers keep their files online, and a lost store show
   await agent.must("release", `${dir}/mapped`);
   assert.deepEqual(await offline(), ["log", "mapped", "read"]);
 
-  await client.sh(`python3 -c '${STORE}'; rm filler`);
-  assert.match(await leader.sh("tr -cd x <result | wc -c"), /^8192\b/);
+  await client.sh("echo kept >result");
+  assert.equal((await client.scoutfs("set-attr-x", "-t", "1", `${client.mnt}/result`)).code, 0);
+  await client.sh(`python3 -c '${STORE}'`);
+  assert.equal(await leader.sh("cat result"), "kept\n");
   assert.match(await client.sh("cat .scoutfs/lost_writes"), /"ino":/);
   const { code, out } = await leader.scoutfs("status");
   assert.match(out, /lost writes: .*: \/result\nwarning: data that programs wrote is lost/);
   assert.equal(code, 1);
   assert.match((await agent.try("status")).out, /^lost writes .*\/result$[^]*wrote is lost/m);
-  assert.match(await client.log(), /a write to \/result \(inode \d+\) failed .* is lost: ENOSPC/);
+  assert.match(await client.log(), /a write to \/result \(inode \d+\) failed .* is lost: EPERM/);
   await leader.sh("echo clear >.scoutfs/lost_writes");
   assert.equal((await client.scoutfs("status")).code, 0);
   await leaveClean(hosts);

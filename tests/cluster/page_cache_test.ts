@@ -29,6 +29,9 @@ Deno.test("the faults that the model must find can still be planted", () => {
 });
 
 for (const run of runsOf(FIRST_SEED, SEEDS)) {
-  const name = `random calls find the page cache right, as Linux ${run.asKernel ?? "is here"}`;
+  const where = run.isFull ? " on a full device" : "";
+  const name = `random calls find the page cache right${where}, as Linux ${
+    run.asKernel ?? "is here"
+  }`;
   testUnless(whyNoMounts() ?? whyNoLoops(), name, async () => console.log(await runSeeds(run)));
 }

@@ -32,6 +32,11 @@ export const EXCUSES: Record<string, { page: string; quote: string }> = {
     page: "docs/limits.md",
     quote: "into the hole through a mapping during the call can therefore be lost",
   },
+  // A store, a load or a read is refused, only in the seeds whose device is full.
+  "hole on a full device": {
+    page: "docs/limits.md",
+    quote: "If there is no space, the program gets SIGBUS",
+  },
   // The descriptor was opened after a release, and before a write had brought the file back.
   "offline file not mapped": {
     page: "docs/filesystem/installing.md",

@@ -1,6 +1,7 @@
-"""main.py SEED KERNEL MOUNT MOUNT: runs one seed of the model test, for seeds.ts.
+"""main.py SEED KERNEL DEVICE MOUNT MOUNT: runs one seed of the model test, for seeds.ts.
 
-KERNEL is "old" if the mounts behave as before Linux 6.6. The program prints its counts as JSON, or
+KERNEL is "old" if the mounts behave as before Linux 6.6. DEVICE is "full" if the data device shall
+be kept full. The program prints its counts as JSON, or
 a report of the failure. Workers make their calls in rounds. Between the rounds they rest with
 their descriptors and mappings, while the agent copies files, which are then released.
 
@@ -11,6 +12,7 @@ import glob, itertools, json, math, multiprocessing, os, random, re, shutil, sig
 
 sys.path.append(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
+from full_device import FullWorker, fill_all_pools
 from history import Journal
 from oracle import Oracle
 from plan import NODES, ROUNDS, Plan
@@ -23,7 +25,7 @@ LAST_CALLS = 120
 
 
 def work(files, barrier, number, journal):
-    worker = Worker(files, number, journal)
+    worker = (FullWorker if files.plan.is_full else Worker)(files, number, journal)
     for round in range(ROUNDS):
         barrier.wait()
         worker.run_round(round)
@@ -36,6 +38,8 @@ def work(files, barrier, number, journal):
 def conduct(files, barrier, _number, journal):
     rng = random.Random(files.plan.seed)
     files.create(journal)
+    if files.plan.is_full:
+        fill_all_pools(files, journal)
     for round in range(ROUNDS):
         for file in files.plan.released if round > 0 else []:
             files.await_copy(journal, file)
@@ -86,8 +90,8 @@ def kernel_stacks(running):
             yield f"{task}: {stack}"
 
 
-def main(seed, kernel, *mounts):
-    files = SeedFiles(Plan(int(seed)), mounts)
+def main(seed, kernel, device, *mounts):
+    files = SeedFiles(Plan(int(seed), device == "full"), mounts)
     roles = [work] * files.plan.workers + [conduct]
     barrier = multiprocessing.Barrier(len(roles))
     journals = [Journal(number) for number in range(len(roles))]

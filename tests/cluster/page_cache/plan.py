@@ -30,6 +30,12 @@ ACTIONS = {
 # Page faults of several files meet the loss of their common cluster lock again and again.
 STORM_ACTIONS = {"poll": 8, "burst": 6, "skim": 5, "write": 3, "resize": 1}
 STORM_WRITES = {"pwrite": 3, "store": 2}
+# On a full device nothing is resized or released, and all writes are stores.
+FULL_ACTIONS = {
+    "read": 4, "write": 10, "free": 2, "fill": 1, "sync": 1, "forget": 1, "close": 2, "unmap": 2, "touch": 2,
+}
+FULL_READS = {"pread": 2, "load": 4, "seek": 1}
+FULL_PAGES = [12, 40, 300]
 READS = {"pread": 2, "aio": 1, "io_uring": 0.5, "load": 4, "sendfile": 1, "seek": 2}
 WRITES = {"pwrite": 2, "aio": 1, "io_uring": 0.5, "store": 4, "punch": 1}
 COPIES = {"into_mapping": 3, "from_mapping": 2, "copy_file_range": 1, "sendfile": 1}
@@ -64,9 +70,9 @@ def skewed(weights, rng):
 
 
 class Plan:
-    def __init__(self, seed):
+    def __init__(self, seed, is_full):
         rng = random.Random(seed)
-        self.seed = seed
+        self.seed, self.is_full = seed, is_full
         self.workers = rng.choice([4, 6, 8])
         self.actions, self.reads, self.writes, self.copies = (
             skewed(weights, rng) for weights in (ACTIONS, READS, WRITES, COPIES))
@@ -76,12 +82,16 @@ class Plan:
         self.changing = [changing_file(n, rng, [3, 6, 12, 40]) for n in range(rng.randint(1, 3))]
         if seed % KINDS == STORM:
             self.make_storm(rng)
+        if is_full:
+            self.make_full(rng)
         self.steps = STEPS_PER_ROUND // self.workers
         # Nothing changes this file, so it can be released again and again.
         self.archived = File(len(self.changing), rng, 16 * PAGE_SLOTS, 16 * PAGE_SLOTS)
         self.files = [*self.changing, self.archived]
         # These files are released between the rounds, with whatever is open and mapped of them.
         self.released = [self.archived] + [file for file in self.changing if rng.random() < 0.5]
+        if is_full:
+            self.released = []
         self.wide, self.cold = None, None
         if seed % KINDS == WIDE:
             self.wide = self.add_file(rng, WIDE_PAGES)
@@ -93,6 +103,12 @@ class Plan:
     def add_file(self, rng, pages):
         self.files.append(File(len(self.files), rng, pages * PAGE_SLOTS, pages * PAGE_SLOTS))
         return self.files[-1]
+
+    def make_full(self, rng):
+        self.actions, self.reads, self.writes = FULL_ACTIONS, FULL_READS, {"store": 1}
+        self.changing = [changing_file(n, rng, FULL_PAGES) for n in range(2)]
+        for file in self.changing:
+            file.fixed, file.filled = file.size, range(file.size // 8)
 
     def make_storm(self, rng):
         self.workers, self.most_handles, self.direct_share = 12, 16, 0.5

@@ -28,6 +28,8 @@ export interface Run {
   /** The value of SCOUTFS_AS_KERNEL, if the mounts shall behave as on an older kernel. */
   readonly asKernel: string | null;
   readonly seeds: readonly number[];
+  /** True if the data device is kept full. No agent runs then, since it would make room. */
+  readonly isFull: boolean;
 }
 
 /** What main.py prints. */
@@ -43,15 +45,20 @@ export class SeedFailure extends Error {
   }
 }
 
-/** On a newer kernel, every third seed runs as on Linux 6.1. */
+/** On a newer kernel, every third seed runs as on Linux 6.1. Every fourth also runs on a full device. */
 export function runsOf(first: number, count: number): Run[] {
   const kernelOf = (seed: number) => !IS_BEFORE_6_6 && seed % 3 === 0 ? "6.1" : null;
   const all = Array.from({ length: count }, (_, i) => first + i);
-  return [...Map.groupBy(all, kernelOf)].map(([asKernel, seeds]) => ({ asKernel, seeds }));
+  const runs = (seeds: number[], isFull: boolean) =>
+    [...Map.groupBy(seeds, kernelOf)].map(([asKernel, seeds]) => ({ asKernel, seeds, isFull }));
+  return [...runs(all, false), ...runs(all.filter((seed) => seed % 4 === 2), true)];
 }
 
 /** Returns a summary, or throws a `SeedFailure`. `program` is the scoutfs.ts to test. */
-export async function runSeeds({ asKernel, seeds }: Run, program = PROGRAM): Promise<string> {
+export async function runSeeds(
+  { asKernel, seeds, isFull }: Run,
+  program = PROGRAM,
+): Promise<string> {
   const total: Counts = { calls: 0, releases: 0, excused: {} };
   const ran = await withHosts({ count: 2, members: 1, bytes: 2 ** 30, program }, async (fast) => {
     await using cleanup = new AsyncDisposableStack();
@@ -62,13 +69,15 @@ export async function runSeeds({ asKernel, seeds }: Run, program = PROGRAM): Pro
     // This node queues its device I/O however fast the device is, so that requests suspend.
     await hosts[1].mount("io_method=aio,commit=1");
     await using agents = new AsyncDisposableStack();
-    const running = await startAgents(hosts, target, agents);
+    const running = isFull ? [] : await startAgents(hosts, target, agents);
     const kernel = IS_BEFORE_6_6 || asKernel !== null ? "old" : "new";
-    for (const seed of seeds) add(total, await runSeed(seed, kernel, running));
+    const device = isFull ? "full" : "roomy";
+    for (const seed of seeds) add(total, await runSeed(seed, [kernel, device], hosts, running));
     await agents.disposeAsync();
     await leaveClean(hosts);
   });
   assert.ok(ran, "no loop device could be attached");
+  if (isFull) assert.ok(total.excused["hole on a full device"] > 0, "the device was never full");
   const excused = Object.keys(EXCUSES).map((name) => `${name} ${total.excused[name] ?? 0}`);
   return `${seeds.length} seeds, ${total.calls} calls, ${total.releases} releases; ` +
     `excused: ${excused.join(", ")}`;
@@ -100,17 +109,24 @@ async function startAgents(
   return agents;
 }
 
-async function runSeed(seed: number, kernel: string, agents: HostAgent[]): Promise<Counts> {
-  const hosts = agents.map(({ host }) => host), mounts = hosts.map(({ mnt }) => mnt);
+async function runSeed(
+  seed: number,
+  setting: readonly string[],
+  hosts: readonly TestHost[],
+  agents: readonly HostAgent[],
+): Promise<Counts> {
+  const mounts = hosts.map(({ mnt }) => mnt);
   try {
-    const counts = await python(hosts[0], "page_cache/main.py", `${seed}`, kernel, ...mounts);
+    const counts = await python(hosts[0], "page_cache/main.py", `${seed}`, ...setting, ...mounts);
     for (const host of hosts) assert.doesNotMatch(await host.log(), / error: |defect/);
     return JSON.parse(counts);
   } catch (e) {
     const report = [(e as Error).message];
     const end = (log: string) => log.split("\n").slice(-LOG_LINES).join("\n");
-    for (const { host, log } of agents) {
+    for (const host of hosts) {
       report.push(`the mount's log on node ${host.nr}:`, end(await host.log()));
+    }
+    for (const { host, log } of agents) {
       report.push(`the agent's log on node ${host.nr}:`, end(log));
     }
     // Processes that hang in a mount cannot be killed until its connection is aborted.
