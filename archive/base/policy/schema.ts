@@ -178,6 +178,7 @@ export const tapeSchema = (name: string) =>
     write_drives: v.optional(
       scalar("a number of drives", (text) => /^[1-9]\d{0,3}$/.test(text) ? Number(text) : null),
     ),
+    library_manages_keys: v.optional(flag),
     save_every: v.optional(interval, "1d"),
     ...ENCODING,
   });

@@ -29,10 +29,10 @@ function inDirectory<T>(path: string, call: () => T): T {
  * because archives with different spools can share a library.
  */
 export const systemHost = (
-  { drives, changer, records }: TapeSettings,
+  { drives, changer, records, library_manages_keys: mayEncrypt }: TapeSettings,
   runtimeDir: string,
 ): TapeHost => ({
-  drives: drives.map((path) => new StDrive(path)),
+  drives: drives.map((path) => new StDrive(path, mayEncrypt)),
   changer: changer === undefined ? null : new MtxChanger(changer),
   tryLock(name) {
     const path = `${runtimeDir}/tape/${name}.lock`;

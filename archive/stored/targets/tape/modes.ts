@@ -71,9 +71,6 @@ async function switchOff(drive: ScsiDevice, mode: Mode): Promise<boolean> {
   throw new DeviceError("drive", `${drive.path} cannot ${verb}: switch the drive off and on`);
 }
 
-const STATUS_BYTES = 24, ENCRYPTION_MODE_AT = 5;
-const ENCRYPTION_STATUS = [0xa2, 0x20, 0, 0x20, 0, 0, 0, 0, 0, STATUS_BYTES, 0, 0];
-
 /** Switches the disruptive modes off. Returns log lines for the administrator. */
 export async function setModes(drive: ScsiDevice): Promise<string[]> {
   const lines: string[] = [];
@@ -81,12 +78,6 @@ export async function setModes(drive: ScsiDevice): Promise<string[]> {
     if (await switchOff(drive, mode)) {
       lines.push(`${drive.path}: its ${mode.name} was switched off`);
     }
-  }
-  // If the drive encrypts, say so but leave it on. The site may have set the key on purpose, and a
-  // drive does not say who set it.
-  const status = await ask(drive, "report its encryption", ENCRYPTION_STATUS, STATUS_BYTES);
-  if (status?.[ENCRYPTION_MODE_AT]) {
-    lines.push(`${drive.path} encrypts by itself: what it writes can be read only with its key`);
   }
   return lines;
 }
@@ -101,6 +92,23 @@ export async function writeRefusal(drive: ScsiDevice): Promise<DeviceError | nul
     return new DeviceError("drive", `${drive.path} cannot write: its ${mode.name} is on`);
   }
   return null;
+}
+
+const STATUS_BYTES = 24, ENCRYPTION_MODE_AT = 5;
+const ENCRYPTION_STATUS = [0xa2, 0x20, 0, 0x20, 0, 0, 0, 0, 0, STATUS_BYTES, 0, 0];
+
+/**
+ * Returns the error to throw for each write if the drive encrypts, and otherwise null. We never set
+ * a drive's key. A copy under another program's key would pass its check, and be lost with that key.
+ */
+export async function encryptionRefusal(drive: ScsiDevice): Promise<DeviceError | null> {
+  const status = await ask(drive, "report its encryption", ENCRYPTION_STATUS, STATUS_BYTES);
+  if (!status?.[ENCRYPTION_MODE_AT]) return null;
+  const cure = "switch its encryption off, or set library_manages_keys = true";
+  return new DeviceError(
+    "drive",
+    `${drive.path} cannot write: it encrypts with a foreign key: ${cure}`,
+  );
 }
 
 /**

@@ -29,7 +29,13 @@ import {
   type OpenDrive,
   TapeError,
 } from "./hardware.ts";
-import { blockProtectionFailure, PROTECTED_RECORD_BYTES, setModes, writeRefusal } from "./modes.ts";
+import {
+  blockProtectionFailure,
+  encryptionRefusal,
+  PROTECTED_RECORD_BYTES,
+  setModes,
+  writeRefusal,
+} from "./modes.ts";
 import { ask, readAlerts, type ScsiDevice, send } from "./scsi.ts";
 import { failureOf, isGood, KEY, type Sense } from "./sense.ts";
 import { MT, operate, StReader } from "./st_reader.ts";
@@ -96,8 +102,10 @@ async function release(drive: ScsiDevice): Promise<void> {
 export class StDrive implements Drive {
   readonly #liveness: Liveness;
 
+  /** `mayEncrypt` allows writing while the drive encrypts, because the site keeps those keys. */
   constructor(
     readonly path: string,
+    private readonly mayEncrypt = false,
     private readonly call: SystemCalls = callInThread,
     startTimer?: StartTimer,
   ) {
@@ -143,7 +151,7 @@ export class StDrive implements Drive {
     const drive = await this.#open();
     let isReady: boolean | null = false;
     try {
-      isReady = await drive.begin().catch(nullUnlessRoot);
+      isReady = await drive.begin(this.mayEncrypt).catch(nullUnlessRoot);
       if (isReady !== null) return isReady ? drive : null;
       const reader = new StReader(drive, () => drive.close());
       isReady = await reader.begin();
@@ -215,7 +223,7 @@ class OpenSt implements OpenDrive {
   }
 
   /** Reserves the drive and checks its modes. Returns false if no cartridge is ready. */
-  async begin(): Promise<boolean> {
+  async begin(mayEncrypt: boolean): Promise<boolean> {
     if (await this.readiness() !== "ready") return false;
     // Use the command RESERVE, which a reset of the drive ends. A PERSISTENT RESERVE would keep
     // other hosts out even after this host had crashed.
@@ -227,6 +235,7 @@ class OpenSt implements OpenDrive {
       this.#writeRefusal = await writeRefusal(this);
       this.isProtected = this.#writeRefusal === null;
     }
+    if (!mayEncrypt) this.#writeRefusal ??= await encryptionRefusal(this);
     this.modeNotes = await setModes(this);
     return true;
   }

@@ -32,6 +32,7 @@ export const MAIL_SLOTS = 2;
 export class ModelLibrary {
   readonly drives: ModelDrive[];
   readonly devices: ModelSt[];
+  managesKeys = false;
   kernel: Kernel = "before 6.6";
   /** Slot N is at N - 1. The last ones are the mail slots. */
   readonly slots: (Cartridge | null)[];
@@ -155,7 +156,12 @@ export class ModelLibrary {
           if (drive.isGone) throw new TapeError(`${path}: No such file or directory`);
           return path;
         };
-        const st = new StDrive(path, this.devices[nr].callsOf(step, onEnd), this.startTimer);
+        const st = new StDrive(
+          path,
+          this.managesKeys,
+          this.devices[nr].callsOf(step, onEnd),
+          this.startTimer,
+        );
         st.lockName = lockName;
         return {
           ...{ path, lockName, open: () => open.call(st), isLoading: () => isLoading.call(st) },

@@ -89,14 +89,28 @@ for (const [mode, [leave, cause]] of Object.entries(NAMED)) {
   });
 }
 
-Deno.test("tape: append-only mode is named when a cartridge is erased, and a key is logged", async () => {
+Deno.test("tape: append-only mode is named when a cartridge is erased", async () => {
   const { site, drive } = await withReleasedFile();
   drive.pages.extension[5] = 0x10;
-  drive.encrypts = true;
   assert.match(
     await site.admin((admin) => admin.label(["A02"], true)),
     /^failed.*append-only mode/,
   );
-  assert.match(site.log.join("\n"), /encrypts by itself/);
   await site.endAll();
+});
+
+Deno.test("tape: a drive that encrypts is only read, unless the library manages the keys", async () => {
+  const { site, file, drive } = await withReleasedFile(), added = site.file("new");
+  drive.encrypts = true;
+  assert.match(await site.once(), /encrypts with a foreign key.*library_manages_keys/);
+  assert.equal(added.stamp(), null);
+  assert.match(await site.admin((admin) => admin.label(["A02"], true)), /^failed.*foreign key/);
+  await site.stage();
+  file.reads();
+  await assertUnharmed(site);
+  site.library.managesKeys = true;
+  site.now += HOUR;
+  await site.once();
+  assert.notEqual(added.stamp(), null);
+  await assertUnharmed(site);
 });
