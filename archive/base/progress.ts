@@ -22,7 +22,7 @@ export interface CopiedFile {
  * would keep the programs waiting for ever.
  */
 const MOST_READINGS = 3;
-/** The most files whose readings are remembered. */
+/** The most files whose readings, or failed checks, are remembered. */
 const MOST_FILES = 100_000;
 /** A pack's transfers note their steps at most this often, because a pack can have many files. */
 const STEP_MS = 500;
@@ -132,6 +132,11 @@ export class AgentProgress {
       notedAt = clock.now();
       for (const file of newestFirst) this.noteWorkOn(file, 0);
     };
+  }
+
+  noteFailedCheck(ino: number, target: string, member: string): void {
+    if (this.failedChecks.size >= MOST_FILES) this.failedChecks.clear();
+    this.failedChecks.set(ino, { target, member });
   }
 
   /** Notes whether writers are blocked, or a file cannot be staged for lack of space. */

@@ -72,10 +72,10 @@ export class SpaceClaims {
   lastCount: { supply: Promise<Supply | null>; bytes: number; from: number; until: number } | null =
     null;
   /**
-   * The files that are queued for releasing before the time `until` were found to wait for these
-   * failing targets (`transfer/space/release_queue.ts`).
+   * The small and the large files that are queued for releasing before these positions were found
+   * to wait for these failing targets (`transfer/space/release_queue.ts`).
    */
-  blockedHead: { until: number; targets: readonly string[] } | null = null;
+  blockedHead: { small: number; large: number; targets: readonly string[] } | null = null;
   /** The file that was last refused as too large for the device, while its alert lasts. */
   oversized: { ino: number; at: number } | null = null;
 

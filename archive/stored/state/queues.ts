@@ -83,7 +83,8 @@ export class Queue {
 
 /**
  * Online files that are candidates for release, ordered by their last use. A file that was just
- * staged, or that a stage request holds, gets a time in the future.
+ * staged, or that a stage request holds, gets a time in the future. Small files have a range of
+ * their own (transfer/space/release_places.ts).
  */
 export const RELEASABLE = new Queue(160);
 /**

@@ -150,7 +150,7 @@ export class FileCopy {
       storedBytes: this.#storedBytes,
       had: [...new Set([...replaceableNames(file.info), ...this.#unfinished])],
       marks: overwrittenAttributes(file.info),
-      lastUse: placeAfterCopy(file, agent.clock.now()),
+      place: placeAfterCopy(file, agent.clock.now()),
       begun: this.#begun!,
       changedAt: millisecondsOf(file.info.ctime),
       links: file.info.links,

@@ -53,10 +53,10 @@ export interface FileToStamp {
   /** Further attributes to set together with the stamp, unless the stamp is `changing`. */
   readonly marks: readonly (readonly [string, string])[];
   /**
-   * The time with which the file enters the queue for releasing. The file does not enter if this is
+   * The position at which the file enters the queue for releasing. The file does not enter if this is
    * null or the stamp is `changing`.
    */
-  readonly lastUse: number | null;
+  readonly place: number | null;
   /** When the pack of the file's first newly stored piece was begun. */
   readonly begun: number;
   /** The file's ctime before it was read. */
@@ -106,7 +106,7 @@ export async function stampFiles(
   for await (const { batch, failures } of results) {
     failures.forEach((failure, k) => {
       if (failure?.errno === ENOENT) return;
-      const { outcome, storedBytes, stamp: { dataSeq, size }, lastUse } = batch[k];
+      const { outcome, storedBytes, stamp: { dataSeq, size }, place } = batch[k];
       if (failure) {
         throw new FsError(failure.errno, `stamping ${outcome.path}: ${failure.message}`);
       }
@@ -114,7 +114,7 @@ export async function stampFiles(
       progress.noteWorkOn({
         ino: outcome.ino,
         dataSeq,
-        freeableBytes: lastUse === null ? 0 : size,
+        freeableBytes: place === null ? 0 : size,
       }, 0);
       monitor.done.copied.files++;
       monitor.stampedBytes += storedBytes;
@@ -187,7 +187,7 @@ async function changesOfOvertaken(
   return changes;
 }
 
-function changeOf({ outcome, stamp, had, marks, lastUse }: FileToStamp): InodeChange {
+function changeOf({ outcome, stamp, had, marks, place }: FileToStamp): InodeChange {
   const { set, remove } = stamping(stamp, had);
   const noted = had.filter((name) => CHANGED.isEntry(name)), { ino } = outcome;
   // A file that was copied while changing still needs a consistent copy, so do not remove it from
@@ -196,9 +196,11 @@ function changeOf({ outcome, stamp, had, marks, lastUse }: FileToStamp): InodeCh
     return { ino, set: [CHANGING.entry(0), ...set], remove: [...remove, ...noted] };
   }
   const changing = had.filter((name) => CHANGING.isEntry(name));
+  const entry = place === null ? null : RELEASABLE.entry(place);
+  const moved = had.filter((name) => entry && RELEASABLE.isEntry(name) && name !== entry[0]);
   return {
     ino,
-    set: [...marks, ...set, ...lastUse === null ? [] : [RELEASABLE.entry(lastUse)]],
-    remove: [...remove, ...retryNames(had), ...originNames(had), ...noted, ...changing],
+    set: [...marks, ...set, ...entry ? [entry] : []],
+    remove: [...remove, ...retryNames(had), ...originNames(had), ...noted, ...changing, ...moved],
   };
 }

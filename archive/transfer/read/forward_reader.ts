@@ -15,12 +15,13 @@ interface OpenRead {
   readonly end: number;
 }
 
-export class ForwardReader implements ReadableTarget, AsyncDisposable {
+export class ForwardReader<T extends ReadableTarget = Target>
+  implements ReadableTarget, AsyncDisposable {
   /** Returns the offset up to which a new request should extend, so that it covers later reads. */
   aheadTo: () => number = () => 0;
   #request: OpenRead | null = null;
 
-  constructor(readonly target: Target) {}
+  constructor(readonly target: T) {}
 
   /** Works like `Target.read`, but requires a range. Dispose of the reader after a failure. */
   async *read(key: string, { range }: ReadOptions = {}): AsyncIterable<Uint8Array> {

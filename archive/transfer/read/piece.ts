@@ -3,7 +3,7 @@
 import type { Range } from "../../../fs/live/volume.ts";
 import { DamageError } from "../../base/errors.ts";
 import type { Hashers } from "../../base/hasher.ts";
-import { type ReadableTarget, readRange } from "../../base/target.ts";
+import { type ReadableTarget, readRange, type Target } from "../../base/target.ts";
 import { type ChunkPiece, decodeTable, tableRange } from "../../stored/pack/chunks.ts";
 import { type Piece, sha256Of } from "../../stored/pack/manifest.ts";
 import { clipped, decodeMap } from "../../stored/pack/sparse_map.ts";
@@ -38,6 +38,12 @@ export interface PieceCopy extends CopyLocation {
   /** If set, reads go through this reader rather than directly to `target`. */
   readonly source?: ReadableTarget;
 }
+
+/**
+ * The largest gap between two pieces that one request reads. It is large enough for a file's tar
+ * headers, but not much larger, because unwanted bytes are billed too.
+ */
+export const GAP_BYTES = 8 << 10;
 
 export const dataSpan = ({ at, length }: Piece): Range => ({ offset: at, length });
 
@@ -80,6 +86,14 @@ export async function* dataOf(
   }
 }
 
+/** Returns a reader of the target that bypasses this host's caches. */
+export function uncachedOn(target: Target): ReadableTarget {
+  // Do not bypass the cache of a tape target. It holds only the last tape record, and bypassing it
+  // would rewind the tape for each piece in that record.
+  const uncached = target.media === undefined;
+  return { read: (key, options) => target.read(key, { ...options, uncached }) };
+}
+
 /**
  * Verifies the piece in one copy, bypassing this host's caches. Throws a DamageError if it is bad.
  */
@@ -88,12 +102,7 @@ export async function readPieceBack(
   hashers: Hashers,
   onData?: (n: number) => void,
 ) {
-  // Do not bypass the cache of a tape target. It holds only the last tape record, and bypassing it
-  // would rewind the tape for each piece in that record.
-  const { target } = copy, uncached = target.media === undefined;
-  const source: ReadableTarget = {
-    read: (key, options) => target.read(key, { ...options, uncached }),
-  };
+  const source = uncachedOn(copy.target);
   await readRanges({ ...copy, source });
   for await (const part of dataOf({ ...copy, source }, hashers)) onData?.(part.length);
 }

@@ -6,7 +6,7 @@
  * Invariants:
  * - A release needs a committed stamp of the current version. It also needs every copy that the
  *   rule asks for now, and at least one. Each copy must be verified and still exist on a target
- *   that this volume owns. Forcing does not change this.
+ *   that this volume owns. One of them must have been read recently. Forcing does not change this.
  * - An unforced release also needs a rule that allows it, certainty that no pin covers the file,
  *   and that no program can be writing to the file.
  * - If a file's copies cannot be checked, that is an obstacle for this file alone.
@@ -27,6 +27,7 @@ import { longestOf, type Pin, pinLookup } from "../../stored/state/pins.ts";
 import { filesBeingWritten } from "../../stored/state/space.ts";
 import { blocksOf } from "../read/compare.ts";
 import { Proofs } from "./proofs.ts";
+import { Rereads } from "./rereads.ts";
 
 /** Why a file may not be released. */
 export type Obstacle =
@@ -64,7 +65,8 @@ export type Purpose = "automatic" | "requested" | "forced" | "for its reader";
  * - `inode`: the file's rule, pins, writers and stamp.
  * - `records`: the packs' records, and what this process already knows about the targets.
  * - `targets`: asks the targets whether they are ours and have the copies.
- * - `data`: reads the data that the file shares with earlier versions (proofs.ts).
+ * - `data`: reads the data that the file shares with earlier versions (proofs.ts), and the data of
+ *   which no copy was read recently (rereads.ts).
  */
 export type Evidence = "inode" | "records" | "targets" | "data";
 
@@ -131,6 +133,7 @@ export class ReleaseCheck {
     await this.agent.inodesAmong?.(policyInForce(this.agent).agentFiles ?? []).catch(rethrowIfFatal)
   );
   readonly copies = once(() => Copies.of(this.agent));
+  readonly rereads = once(async () => new Rereads(this.agent, await this.copies()));
 
   constructor(
     readonly agent: Agent,
@@ -214,8 +217,10 @@ export class ReleaseCheck {
     }
     if (evidence === "records") return null;
     const proofs = await this.#proofs();
-    const doubt = await proofs.findCopies(file) ??
-      (evidence === "data" ? await proofs.readShared(file) : null);
+    let doubt = await proofs.findCopies(file);
+    if (evidence === "data") {
+      doubt ??= await (await this.rereads()).doubtAbout(file) ?? await proofs.readShared(file);
+    }
     return doubt && { kind: "lacks copy", targets: [doubt.target], reason: doubt.reason };
   }
 }

@@ -1,6 +1,6 @@
 /**
  * Asks the targets whether a file's copies are still there and still good. obstacle.ts calls this
- * as its last check before a release, because copies/safety.ts knows only the packs' records.
+ * before a release, because copies/safety.ts knows only the packs' records.
  *
  * Invariant: data that a version shares with earlier versions was verified only when it was first
  * stored. So before the version's first release, that data is read again from each copy that needs
@@ -27,10 +27,8 @@ import { readPieceBack } from "../read/piece.ts";
 
 /** The attribute that names the version whose shared pieces have been read back. */
 const READ_BACK = `${LOCAL_PREFIX}shared`;
-/** The most files whose failed check is remembered. */
-const MOST_FAILED = 100_000;
 
-const keyOf = ({ pack, at }: Piece): string => `${pack} ${at}`;
+export const keyOf = ({ pack, at }: Piece): string => `${pack} ${at}`;
 
 /**
  * Returns the whole stored pieces (tar members) that `slices` are parts of, without duplicates and
@@ -57,6 +55,24 @@ export interface Doubt {
 }
 
 /**
+ * Checks the pack's copy on one target, by default by its size. Returns null if the copy is good,
+ * and marks a damaged copy as bad.
+ */
+export const doubtAbout = (
+  copies: Copies,
+  name: string,
+  record: PackRecord,
+  check?: (copy: CopyLocation) => Promise<unknown>,
+): Promise<Doubt | null> =>
+  new PackReader(copies).requireCopy(record, name, check).then(
+    () => null,
+    (e) => ({
+      target: name,
+      reason: e instanceof DamageError ? `its copy on ${name} is bad` : rethrowIfFatal(e).message,
+    }),
+  );
+
+/**
  * Checks files' copies before a release. The records must show every copy that a file's rule asks
  * for as verified. Results are cached for each target and pack, so create a new instance for each
  * batch.
@@ -71,7 +87,9 @@ export class Proofs {
     for (const record of await this.copies.packsOf(stamp!)) {
       for (const name of rule!.copies) {
         const id = `${record!.id} ${name}`;
-        if (!this.#doubts.has(id)) this.#doubts.set(id, await this.#check(name, record!));
+        if (!this.#doubts.has(id)) {
+          this.#doubts.set(id, await doubtAbout(this.copies, name, record!));
+        }
         if (this.#doubts.get(id) !== null) return this.#doubts.get(id)!;
       }
     }
@@ -93,8 +111,7 @@ export class Proofs {
     const { failedChecks } = agent.progress, failed = failedChecks.get(ino);
     failedChecks.delete(ino);
     const noteFailed = (doubt: Doubt, piece: Piece): Doubt => {
-      if (failedChecks.size >= MOST_FAILED) failedChecks.clear();
-      failedChecks.set(ino, { target: doubt.target, member: keyOf(piece) });
+      agent.progress.noteFailedCheck(ino, doubt.target, keyOf(piece));
       return doubt;
     };
     members.sort((a, b) =>
@@ -121,13 +138,13 @@ export class Proofs {
           if (!isColdFailure(e)) throw e;
         });
       for (const { name } of targets.filter(isAtHand)) {
-        doubt ??= await this.#check(name, record, readUnlessCold);
+        doubt ??= await doubtAbout(copies, name, record, readUnlessCold);
       }
       if (doubt !== null) return noteFailed(doubt, piece);
       // If no copy was read yet, try the tapes one after another, since a cartridge may be outside
       // its library.
       for (const { name } of tapes) {
-        if (!wasRead) doubt = await this.#check(name, record, read);
+        if (!wasRead) doubt = await doubtAbout(copies, name, record, read);
         if (doubt !== null && !copies.isVerified(name, await copies.records.get(piece.pack))) break;
       }
       if (doubt !== null) return noteFailed(doubt, piece);
@@ -139,19 +156,5 @@ export class Proofs {
     await changeAll(agent.volume, [{ ino: info.ino, set: [[READ_BACK, versionOf(stamp!)]] }])
       .catch(nullFor(ENOSPC));
     return null;
-  }
-
-  /**
-   * Checks the pack's copy on one target. Returns null if the copy is good, and marks a damaged
-   * copy as bad.
-   */
-  #check(name: string, record: PackRecord, check?: (copy: CopyLocation) => Promise<void>) {
-    return new PackReader(this.copies).requireCopy(record, name, check).then(
-      () => null,
-      (e): Doubt => ({
-        target: name,
-        reason: e instanceof DamageError ? `its copy on ${name} is bad` : rethrowIfFatal(e).message,
-      }),
-    );
   }
 }

@@ -20,6 +20,7 @@ import { EAGAIN, EBUSY, EEXIST, ENOENT, ENOSPC, ESTALE } from "../../../format/e
 import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { Range, Volume } from "../../../fs/live/volume.ts";
 import type { Agent } from "../../agent.ts";
+import { isOutdated } from "../../base/env.ts";
 import { timeText } from "../../base/policy/times.ts";
 import {
   type Outcome,
@@ -36,6 +37,10 @@ import { knownHolds } from "../../stored/state/requests.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { canBeWritten, headOf, type Obstacle, ReleaseCheck, spaceOf } from "./obstacle.ts";
+import { STAGED } from "./rereads.ts";
+
+/** A group of files ends once this much of their data must be read from their copies. */
+export const GROUP_BYTES = 1 << 30;
 
 /** Returns what a command reports about a file that has this obstacle. */
 function outcomeOf(check: ReleaseCheck, file: SurveyedFile, obstacle: Obstacle): Outcome {
@@ -121,17 +126,66 @@ export function releaseForSpace(
   return checkAndRelease(check, files, log, { enough, dryRun: false });
 }
 
+/**
+ * Works through `files` in groups. Reading their copies can take hours, so each group's space is
+ * freed before the next group is read, and the next group gets a new check.
+ */
 async function checkAndRelease(
-  check: ReleaseCheck,
+  first: ReleaseCheck,
   files: readonly SurveyedFile[],
   tell: TellOutcome,
   { enough, dryRun }: { enough: number; dryRun: boolean },
 ): Promise<number> {
+  const { agent, purpose } = first, rest = files.toReversed();
+  let freed = 0;
+  for (let check = first; rest.length > 0 && freed < enough;) {
+    const { group, unread } = await takeGroup(check, rest, tell, enough - freed);
+    if (!dryRun) await (await check.rereads()).read(unread);
+    freed += await releaseGroup(check, group, tell, dryRun);
+    if (unread.length === 0) continue;
+    // The files were surveyed under rules that are no longer in force.
+    if (purpose === "automatic" && isOutdated(agent)) break;
+    check = new ReleaseCheck(agent, [...rest], purpose);
+  }
+  return freed;
+}
+
+/**
+ * Takes files from the end of `rest`, and reports those with an obstacle that shows without reading
+ * a copy. Returns the others, and those among them whose copies must be read first.
+ */
+async function takeGroup(
+  check: ReleaseCheck,
+  rest: SurveyedFile[],
+  tell: TellOutcome,
+  enough: number,
+) {
+  const group: SurveyedFile[] = [], unread: SurveyedFile[] = [], rereads = await check.rereads();
+  for (let bytes = 0, toRead = 0; rest.length > 0 && bytes < enough && toRead < GROUP_BYTES;) {
+    const file = rest.pop()!, obstacle = await check.obstacleTo(file, "targets");
+    if (obstacle !== null) {
+      tell(outcomeOf(check, file, obstacle));
+      continue;
+    }
+    group.push(file);
+    bytes += spaceOf(file);
+    if ((await rereads.unreadPieces(file)).length === 0) continue;
+    unread.push(file);
+    toRead += spaceOf(file);
+  }
+  return { group, unread };
+}
+
+async function releaseGroup(
+  check: ReleaseCheck,
+  files: readonly SurveyedFile[],
+  tell: TellOutcome,
+  dryRun: boolean,
+): Promise<number> {
   const { agent } = check, chosen: SurveyedFile[] = [];
   let bytes = 0;
   for (const file of files) {
-    if (bytes >= enough) break;
-    const obstacle = await check.obstacleTo(file, dryRun ? "targets" : "data");
+    const obstacle = dryRun ? null : await check.obstacleTo(file, "data");
     if (obstacle !== null) tell(outcomeOf(check, file, obstacle));
     else bytes += spaceOf(chosen[chosen.length] = file);
   }
@@ -183,6 +237,7 @@ async function release(
         remove,
       };
     }
+    if (file.info.xattrs.has(STAGED)) remove.push(STAGED);
     // Record that the file needs no staging for its current pins. Otherwise the keeper would stage
     // a pinned file again at once.
     const pins = pinsOfFiles[i], isUnpinned = !(pins instanceof FsError) && pins.length === 0;

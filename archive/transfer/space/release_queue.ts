@@ -5,6 +5,7 @@
  *
  * Invariants:
  * - The queue only chooses the order. obstacle.ts decides whether a file may be released.
+ * - Small files go before large ones only if they have gone unused for much longer.
  * - Files that wait for a failing target are looked at last, but are never left out.
  */
 
@@ -14,15 +15,17 @@ import { nullFor } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Position } from "../../../fs/live/volume.ts";
 import { type Agent, renewedAgent } from "../../agent.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
+import { DAY_MS } from "../../base/policy/units.ts";
 import { batchesOf } from "../../stored/catalog/inode_set.ts";
 import { noteRulesUsedFor, type SurveyedFile, surveyFiles } from "../../stored/copies/survey.ts";
 import { changeAll, describeReadable, millisecondsOf } from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
 import { heldEntries } from "../../stored/state/pins.ts";
-import { FOREVER, HELD, RELEASABLE, START, TO_COPY } from "../../stored/state/queues.ts";
-import { isForReleasing, ReleaseCheck } from "./obstacle.ts";
+import { FOREVER, HELD, RELEASABLE, TO_COPY } from "../../stored/state/queues.ts";
+import { isForReleasing, ReleaseCheck, spaceOf } from "./obstacle.ts";
 import { unreadShared } from "./proofs.ts";
-import { releaseForSpace } from "./release.ts";
+import { GROUP_BYTES, releaseForSpace } from "./release.ts";
+import { FIRST_LARGE, isAmongSmall, lastUseAt, placeOf, SMALL_BYTES } from "./release_places.ts";
 
 /**
  * The number of queued files whose inodes are read in one call. Reading continues until the files
@@ -34,27 +37,40 @@ const DESCRIBED_AT_ONCE = 128;
  * to read it.
  */
 export const GRACE_MS = 60_000;
+/**
+ * A small file goes before the oldest large one if it has gone unused for twice as long, and for
+ * this time more.
+ */
+const MUCH_OLDER_MS = 30 * DAY_MS;
+/**
+ * One call of `releaseOldest` moves at most this many small files out of the range of the large
+ * ones. Moving frees nothing, and after a recall of a whole tree there can be millions.
+ */
+const MOST_MOVED = 100_000;
+
+const isSmall = (file: SurveyedFile): boolean => spaceOf(file) < SMALL_BYTES;
 
 /**
- * Returns the time with which a copied file should enter the queue for releasing. Returns null if
+ * Returns the position at which a copied file should enter the queue for releasing. Returns null if
  * the file does not belong in the queue, or is already in it.
  */
 export function placeForReleasing(file: SurveyedFile, now: number): number | null {
   if (!isForReleasing(file) || RELEASABLE.has(file.info) || HELD.has(file.info)) return null;
-  return Math.min(millisecondsOf(file.info.atime), now);
+  return placeOf(Math.min(millisecondsOf(file.info.atime), now), isSmall(file));
 }
 
 /**
- * Works like `placeForReleasing`, for a file that is being stamped. It also returns a time for a
- * file that is already queued, because a release pass may remove that entry while the stamp is
- * missing.
+ * Works like `placeForReleasing`, for a file that is being stamped. It also returns a position for
+ * a file that is already queued, because a release pass may remove that entry while the stamp is
+ * missing, and because the file may have grown large.
  */
 export function placeAfterCopy(file: SurveyedFile, now: number): number | null {
   if (!isForReleasing(file) || !RELEASABLE.has(file.info)) return placeForReleasing(file, now);
+  const lastUse = lastUseAt(RELEASABLE.timeOf(file.info));
   // Replace a time far in the future with the present. Such a time is the end of a stage request's
   // hold on the file, and a write to the file has ended that hold.
-  const place = RELEASABLE.timeOf(file.info);
-  return place > now + GRACE_MS ? now : place;
+  if (lastUse > now + GRACE_MS) return placeOf(now, isSmall(file));
+  return placeOf(lastUse, isSmall(file) && lastUse <= now);
 }
 
 /**
@@ -77,24 +93,27 @@ async function runOf(agent: Agent, queued: readonly Position[], bytes: number) {
 
 /**
  * Tidies the start of the queue for releasing. Removes the files that do not belong there, and
- * gives a later time to the files that were read since they were queued. Returns the files to
- * release, which were all used before any of the requeued files, and the position at which to
- * continue.
+ * gives a later position to the files that were read since they were queued. With `movesSmall`, it
+ * moves the small files to their own range. Returns the files to release, which were all used
+ * before any of the requeued files, and the position at which to continue.
  */
-async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
+async function tidy(agent: Agent, queued: readonly Position[], bytes: number, movesSmall: boolean) {
   const began = agent.clock.now(), { entries, surveyed } = await runOf(agent, queued, bytes);
   const check = new ReleaseCheck(agent, [...surveyed.values()], "automatic");
   const copies = await check.copies(), changes: InodeChange[] = [], files = new Set<SurveyedFile>();
   // If the file's records cannot be read, leave it to the release to report that.
   const needsPacking = async (file: SurveyedFile) =>
     await copies.needsPacking(file).catch(rethrowIfFatal) === true;
-  let horizon = FOREVER, next = entries[0];
+  let horizon = FOREVER, next = entries[0], moved = 0;
   for (const { seq, ino } of entries) {
     if (seq >= horizon) break;
     next = { seq, ino: ino + 1 };
     const file = surveyed.get(ino);
     if (file === undefined) continue;
     const readAt = millisecondsOf(file.info.atime), remove = [RELEASABLE.entry(seq)[0]];
+    const lastUse = Math.max(lastUseAt(seq), readAt <= began ? readAt : 0);
+    const place = placeOf(lastUse, isAmongSmall(seq));
+    const moveTo = (to: number) => changes.push({ ino, set: [RELEASABLE.entry(to)], remove });
     // Keep the entry of an imported file that has no copy yet. The copier may have surveyed the
     // file while it was still offline. In that case the copier does not queue the file when it
     // stamps it, so this entry is the only one.
@@ -111,19 +130,21 @@ async function tidy(agent: Agent, queued: readonly Position[], bytes: number) {
       // A stage request keeps the file online for a limited time only, so requeue the file for the
       // time when that hold ends.
       const { until } = obstacle.pin;
-      if (seq < until) changes.push({ ino, set: [RELEASABLE.entry(until)], remove });
-    } else if (readAt > seq && readAt <= began) {
-      changes.push({ ino, set: [RELEASABLE.entry(readAt)], remove });
-      horizon = Math.min(horizon, readAt);
+      if (seq < until) moveTo(until);
+    } else if (movesSmall && isSmall(file)) {
+      moveTo(placeOf(lastUse, true));
+      moved++;
+    } else if (place > seq) {
+      moveTo(place);
+      horizon = Math.min(horizon, place);
     } else if (!await needsPacking(file)) files.add(file);
     else if (!TO_COPY.has(file.info)) changes.push({ ino, set: [TO_COPY.entry(0)] });
   }
   const kept = [...surveyed.values()].filter((file) => !isForReleasing(file));
   // Ignore ENOSPC: a full metadata device must not keep readers from getting space.
-  await noteRulesUsedFor(agent, kept).then(() => changeAll(agent.volume, changes)).catch(
-    nullFor(ENOSPC),
-  );
-  return { check, files: [...files], next };
+  const isTidy = await noteRulesUsedFor(agent, kept).then(() => changeAll(agent.volume, changes))
+    .catch(nullFor(ENOSPC)) !== null;
+  return { check, files: [...files], next, moved, isTidy };
 }
 
 /** Returns the start of the queue that waits for targets which are still failing, or null. */
@@ -133,36 +154,62 @@ function blockedHead({ staging, destinations }: Agent) {
 }
 
 /**
- * Notes that nothing more could be released before the time `until`, if that is because these files
- * wait for a failing target. During a long outage, such files pile up at the start of the queue,
+ * Notes that nothing more could be released before the position `until`, if that is because these
+ * files wait for a failing target. During a long outage, such files pile up at the start of a range,
  * and each release would otherwise read all of them first.
  */
 function noteBlocked(agent: Agent, files: readonly SurveyedFile[], until: number): void {
-  const known = blockedHead(agent),
-    names = new Set(files.flatMap(({ rule }) => rule?.copies ?? []));
+  const known = blockedHead(agent) ?? { small: 0, large: FIRST_LARGE, targets: [] };
+  const names = new Set(files.flatMap(({ rule }) => rule?.copies ?? []));
   const failing = [...names].filter((name) => agent.destinations.isFailing(name));
-  if (failing.length === 0 || until <= (known?.until ?? 0)) return;
-  agent.staging.blockedHead = {
-    until,
-    targets: [...new Set([...known?.targets ?? [], ...failing])],
-  };
+  const range = isAmongSmall(until) ? "small" : "large";
+  if (failing.length === 0 || until <= known[range]) return;
+  const targets = [...new Set([...known.targets, ...failing])];
+  agent.staging.blockedHead = { ...known, [range]: until, targets };
 }
 
-/** Returns the parts of the queue up to the time `until`, in the order in which to release them. */
-function partsOfQueue(agent: Agent, until: number): { from: Position; until: number }[] {
-  const blocked = blockedHead(agent), now = Math.min(until, Math.floor(agent.clock.now()));
-  if (blocked === null || blocked.until > now) return [{ from: START, until }];
-  // Other files can enter the blocked part, and those must go before the freshly staged ones.
+/** The positions `from` to `until` of the queue. */
+interface Part {
+  readonly from: number;
+  readonly until: number;
+  /** Whether the small files' range comes later, so that small files can be moved there. */
+  readonly movesSmall?: boolean;
+}
+
+/**
+ * Returns the parts of the queue up to the time `until`, in the order in which to release them.
+ * Small files before the position `oldEnd` go first.
+ */
+function partsOfQueue(agent: Agent, until: number, oldEnd = 0): Part[] {
+  const now = placeOf(Math.min(until, agent.clock.now()), false), blocked = blockedHead(agent);
+  const { small = 0, large = FIRST_LARGE } = blocked !== null && blocked.large <= now
+    ? blocked
+    : {};
+  // Other files can enter the blocked parts, and those must go before the freshly staged ones.
   return [
-    { from: { seq: blocked.until, ino: 0 }, until: now },
-    { from: START, until: blocked.until - 1 },
-    ...now < until ? [{ from: { seq: now + 1, ino: 0 }, until }] : [],
-  ];
+    { from: small, until: oldEnd - 1 },
+    { from: large, until: now, movesSmall: true },
+    { from: small, until: FIRST_LARGE - 1 },
+    { from: FIRST_LARGE, until: large - 1 },
+    { from: 0, until: small - 1 },
+    { from: now + 1, until },
+  ].filter((part) => part.from <= part.until);
 }
 
-/** Returns walks over the queue up to the time `until`, in the order of `releaseOldest`. */
+const startOf = ({ from }: Part): Position => ({ seq: from, ino: 0 });
+
+/** Returns the position before which small files are much older than the next large one to go. */
+async function endOfOldSmall(agent: Agent): Promise<number> {
+  const now = agent.clock.now(), [large] = partsOfQueue(agent, now);
+  const [oldest] = await RELEASABLE.head(agent.volume, large.until, startOf(large));
+  return oldest === undefined ? 0 : placeOf(oldest.seq - (now - oldest.seq) - MUCH_OLDER_MS, true);
+}
+
+/** Returns walks over the queue up to the time `until`. The files that may be blocked come late. */
 export const queuedForReleasing = (agent: Agent, until: number): AsyncIterable<Position[]>[] =>
-  partsOfQueue(agent, until).map((part) => RELEASABLE.walk(agent.volume, part.until, part.from));
+  partsOfQueue(agent, until).map((part) =>
+    RELEASABLE.walk(agent.volume, part.until, startOf(part))
+  );
 
 /**
  * Releases files that are queued up to the time `until`, until `bytes` are freed or no file is
@@ -174,18 +221,26 @@ export async function releaseOldest(
   bytes: number,
   until: number,
   isOver = () => false,
-  isWanted = (_: SurveyedFile) => true,
+  isWanted?: (file: SurveyedFile, check: ReleaseCheck) => Promise<boolean>,
 ): Promise<number> {
-  let freed = 0;
-  for (const part of partsOfQueue(first, until)) {
-    for (let from = part.from, wasVain = false; freed < bytes && !isOver();) {
+  if (bytes <= 0) return 0;
+  let freed = 0, mayMove = MOST_MOVED;
+  for (const part of partsOfQueue(first, until, await endOfOldSmall(first))) {
+    for (let from = startOf(part), wasVain = false; freed < bytes && !isOver();) {
       const entries = await RELEASABLE.head(first.volume, part.until, from);
       if (entries.length === 0) break;
       // If the last batch freed nothing, take all of `entries` at once, since each batch has to
       // query the targets.
       const wanted = wasVain ? Infinity : bytes - freed;
-      const { check, files, next } = await tidy(renewedAgent(first), entries, wanted);
-      const gained = await releaseForSpace(check, files.filter(isWanted), bytes - freed);
+      const movesSmall = part.movesSmall === true && mayMove > 0;
+      const tidied = await tidy(renewedAgent(first), entries, wanted, movesSmall);
+      const { check, files, next, moved, isTidy } = tidied;
+      // On a full metadata device no file can be moved, so release the small ones where they are.
+      mayMove = isTidy ? mayMove - moved : 0;
+      if (moved > 0 && !isTidy) continue;
+      const areWanted = isWanted && await Promise.all(files.map((file) => isWanted(file, check)));
+      const chosen = files.filter((_, i) => areWanted?.[i] ?? true);
+      const gained = await releaseForSpace(check, chosen, bytes - freed);
       freed += gained;
       wasVain = gained === 0;
       if (wasVain && next.seq <= first.clock.now()) noteBlocked(check.agent, files, next.seq);
@@ -196,15 +251,19 @@ export async function releaseOldest(
 }
 
 /**
- * Like `releaseOldest` on the whole queue, for a program that waits. A changed file comes last if
- * much of it must be read back first (proofs.ts), since that can take hours.
+ * Like `releaseOldest` on the whole queue, for a program that waits. A file comes last if much of
+ * it must be read from its copies first (proofs.ts, rereads.ts), since that can take hours.
  */
 export async function releaseSoon(agent: Agent, bytes: number): Promise<void> {
   let hasSkipped = false;
-  const isQuick = (file: SurveyedFile) => {
-    const unread = unreadShared(file).reduce((sum, { length }) => sum + length, 0);
-    hasSkipped ||= unread > agent.policy.chunkBytes;
-    return unread <= agent.policy.chunkBytes;
+  const isQuick = async (file: SurveyedFile, check: ReleaseCheck) => {
+    const shared = unreadShared(file).reduce((sum, { length }) => sum + length, 0);
+    const isSlow = shared > agent.policy.chunkBytes ||
+      spaceOf(file) > Math.max(bytes, GROUP_BYTES) &&
+        await check.obstacleTo(file, "records") === null &&
+        (await (await check.rereads()).unreadPieces(file)).length > 0;
+    hasSkipped ||= isSlow;
+    return !isSlow;
   };
   const freed = await releaseOldest(agent, bytes, FOREVER, undefined, isQuick);
   if (hasSkipped) await releaseOldest(agent, bytes - freed, FOREVER);

@@ -25,19 +25,16 @@ import { DAMAGED, RELEASABLE } from "../../stored/state/queues.ts";
 import type { Agent } from "../../agent.ts";
 import { blocksOf } from "../read/compare.ts";
 import { readAtOnce, type ScheduleRead } from "../read/fetch.ts";
+import { GAP_BYTES } from "../read/piece.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { GRACE_MS } from "../space/release_queue.ts";
+import { stagingNote } from "../space/rereads.ts";
 import type { Room } from "../space/room.ts";
 
 export const RUN_FILES = 512;
 const RUN_BYTES = 2 << 20;
 /** Keeps one buffer for each run that a user can have in progress (scheduler.ts). */
 const buffers = new SpareBuffers(16);
-/**
- * The largest gap between two files of a run. It is large enough for a file's tar headers, but not
- * much larger, because unwanted bytes are billed too.
- */
-const GAP_BYTES = 8 << 10;
 
 /**
  * Returns the file's only piece if a run can stage the file, and otherwise null. The file must be
@@ -110,12 +107,13 @@ export async function stageRun(
     agent.monitor.done.staged.bytes += bytes;
   };
   using lent = buffers.lend(RUN_BYTES);
+  const began = agent.clock.now();
   const checked = await (isLone ? search : read)(run, copies, count, scheduleRead, lent.bytes);
   const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
   const changes = Array.from(checked, ([file, data]): InodeChange => ({
     ino: file.info.ino,
     stage: { dataVersion: file.info.dataVersion, data },
-    set: [...attributesOf(file), entry],
+    set: [...attributesOf(file), ...stagingNote(file.info, began), entry],
     remove: RELEASABLE.entriesOf(file.info).filter((name) => name !== entry[0]),
   }));
   const failures = isLone ? [await agent.change(changes[0])] : await agent.changeRun(changes);

@@ -41,6 +41,7 @@ import { copyFirst, stageImported } from "./stage_imported.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { inTapeOrder, rotated } from "../read/tape_order.ts";
 import { thawFile } from "../read/thaw.ts";
+import { stagingNote } from "../space/rereads.ts";
 import { GRACE_MS } from "../space/release_queue.ts";
 import type { Fetched } from "../read/piece.ts";
 
@@ -144,6 +145,8 @@ class StageTask {
   readonly #fetcher: Fetcher;
   /** The attribute names of the file's entries in the queue for releasing. */
   #entries: readonly string[];
+  /** The attributes that the first call of `#enqueue` sets too. */
+  readonly #note: [string, string][];
   /** True if data was staged since `#enqueue` last ran. */
   #hasStaged = false;
 
@@ -160,6 +163,7 @@ class StageTask {
   ) {
     this.#fetcher = fetcherOf(copies, file, options.scheduleRead);
     this.#entries = RELEASABLE.entriesOf(current);
+    this.#note = stagingNote(current, agent.clock.now());
   }
 
   readonly #count: OnStaged = (bytes) => {
@@ -182,7 +186,7 @@ class StageTask {
     const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
     const remove = this.#entries.filter((name) => name !== entry[0]);
     [this.#entries, this.#hasStaged] = [[entry[0]], false];
-    return agent.change({ ino, set: [entry], remove });
+    return agent.change({ ino, set: [entry, ...this.#note.splice(0)], remove });
   }
 
   async fromSource(origin: Origin): Promise<void> {

@@ -34,7 +34,7 @@ for (const batch of [2, 1024]) {
     const offline = () => files.flatMap((file, i) => file.isOffline() ? [i] : []);
     rig.batch = batch;
     await rig.once();
-    for (const i of [3, 1]) rig.disk.get(files[i].ino).atime = (rig.now++, rig.disk.time);
+    for (const i of [3, 1]) rig.disk.get(files[i].ino).atime = (rig.now += 1000, rig.disk.time);
     rig.disk.capacity = 41_000;
     await rig.once();
     assert.deepEqual(offline(), [2, 4, 5]);

@@ -89,8 +89,8 @@ export const GUARDS: Record<string, Guard> = {
   },
   "copies-are-there": {
     file: PROOFS,
-    right: "await this.#check(name, record!))",
-    wrong: "null)",
+    right: "await doubtAbout(this.copies, name, record!)",
+    wrong: "null",
     instead: {
       why:
         "their packs vanish only when a whole target goes back or is lost, and seldom just before a release",
@@ -98,7 +98,18 @@ export const GUARDS: Record<string, Guard> = {
       test: "no release when a copy has vanished",
     },
   },
-  "shared-chunks-are-read": { file: OBSTACLE, right: 'evidence === "data" ?', wrong: "false ?" },
+  "shared-chunks-are-read": {
+    file: OBSTACLE,
+    right: "await proofs.readShared(file)",
+    wrong: "null",
+  },
+  "sole-copies-are-read": {
+    file: "archive/transfer/space/rereads.ts",
+    right: "!wasRead(records[i])",
+    wrong: "false",
+    life: "plain",
+    harm: /solo\/rots/,
+  },
   "pins-hold": { file: OBSTACLE, right: "(await this.#pins())(info)", wrong: "[]" },
   "mapped-files-stay": { ...WRITERS_ARE_SPARED, harm: /a mapped file was released/ },
   "open-logs-stay": { ...WRITERS_ARE_SPARED, harm: /an open log was released/ },

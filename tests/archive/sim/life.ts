@@ -2,6 +2,7 @@
  * One seeded life of a volume and its archive. Before any step of an agent or a command, users may
  * change files (also in the middle of their copy) or read parts of them, a target may begin to fail or lie, a copy may rot (also in the
  * very chunk that is waited for), and the process or the mount may crash.
+ * After the storms, sole copies rot for days, and then their files are released.
  * Rules and pins change, and are changed back before a keeper has applied them.
  * Storms alternate with calms, in which one `run --once` must catch up with everything.
  *
@@ -18,6 +19,7 @@ import { Buffer } from "node:buffer";
 import { point } from "../../../archive/agent/upkeep_jobs.ts";
 import { pin, unpin } from "../../../archive/service/requests/pins.ts";
 import { agentOf } from "../../../archive/agent.ts";
+import { DAY_MS } from "../../../archive/base/policy/units.ts";
 import { copyPass } from "../../../archive/transfer/copy/copy_pass.ts";
 import { releasePass } from "../../../archive/transfer/space/release_pass.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -32,9 +34,16 @@ import { restore } from "../../../archive/transfer/restore/restore.ts";
 import { type Archive, openArchive } from "../../../archive/stored/state/home.ts";
 import { isFile } from "../../../archive/stored/state/inodes.ts";
 import { initArchive } from "../../../archive/stored/state/ownership.ts";
-import { newestStamp, stampedPieces } from "../../../archive/stored/state/stamp.ts";
+import { currentStamp, newestStamp, stampedPieces } from "../../../archive/stored/state/stamp.ts";
 import { upgrade } from "../../../archive/stored/state/upgrade.ts";
-import { BLOCK, type ModelDisk, type Node, OFFLINE, type Reader } from "../model/disk.ts";
+import {
+  BLOCK,
+  type ModelDisk,
+  type Node,
+  OFFLINE,
+  onlineBlocks,
+  type Reader,
+} from "../model/disk.ts";
 import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";
 import { requireNothingToDo } from "./amnesia.ts";
@@ -79,6 +88,8 @@ export const newTally = () => ({
   /** Files restored from copies that were made during changes. */
   marked: 0,
   badCopies: 0,
+  /** Online files whose only copy has rotted before their release. */
+  rottenSoleCopies: 0,
   points: 0,
   indexedPoints: 0,
 });
@@ -178,7 +189,37 @@ export class Life {
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
     for (const [at, tree] of this.#points) await this.#restore(at, tree);
+    await this.#releaseOverRot();
     await requireWorkBesideSilence(site, ["a", "b"]);
+  }
+
+  /** This follows the restores, because earlier points lose what has rotted. */
+  async #releaseOverRot(): Promise<void> {
+    const { site, site: { disk, random, places: { b } } } = this, users = this.#users;
+    for (let i = 0; i < 3; i++) users.put(`solo/rots${i}`);
+    await this.#calm();
+    if (random.oneIn(2)) await releaseFiles(await openArchive(site.env()), [1], NOW, quiet);
+    await this.#stageAll(disk, ["a", "b"]);
+    site.now += DAY_MS + random.below(80) * DAY_MS;
+    for (const [path, node] of disk.tree()) {
+      const piece = users.pick(currentStamp(node)?.pieces.filter(({ length }) => length > 0) ?? []);
+      if (!path.startsWith("solo/rots") || piece === undefined || random.oneIn(3)) continue;
+      b.spoil(packKey(piece.pack), piece.at + random.below(piece.length));
+      this.tally.rottenSoleCopies++;
+    }
+    // Verifying would find the rot first, if its turn came before that of releasing.
+    site.policy = { ...site.policy, verify: { ...site.policy.verify, bytesPerSecond: 0 } };
+    disk.capacity = disk.usedBytes;
+    const release = (archive: Archive) => releaseFiles(archive, [1], NOW, quiet);
+    await users.pick<typeof COMMANDS[0]>([release, runOnce])(await openArchive(site.env()));
+    disk.capacity = 2 ** 40;
+    // The first release finds the rest of the rot, and the agent makes the new copies.
+    for (const program of [release, runOnce, release]) await program(await openArchive(site.env()));
+    for (const [path, node] of disk.tree()) {
+      if (path.startsWith("solo/rots")) assert.equal(onlineBlocks(node), 0, `${path} stays online`);
+    }
+    await this.#stageAll(disk, ["a", "b"]);
+    for (const node of disk.tree().values()) users.check(node);
   }
 
   /** What a keeper does that has these rules for a moment, in which its scan gets no turn. */

@@ -82,6 +82,12 @@ export class Users {
     return true;
   }
 
+  /** Creates a file with random contents, in a directory that may have been renamed away. */
+  put(path: string): void {
+    const { site } = this;
+    this.#wrote(site.disk.put(path, site.bytes(this.pick(SIZES))));
+  }
+
   /** Appends to a file that hardly ever rests. */
   log(): void {
     const { site } = this, { disk } = site;

@@ -25,7 +25,7 @@ async function queued(count: number) {
   const rules = [rule("b/", ["b"]), rule("scratch", []), rule("", ["a"])];
   const rig = await Rig.make(["a", "b"], { rules });
   const make = (dir: string, length: number) =>
-    Array.from({ length }, (_, i) => rig.file(`${dir}/${i}`, BLOCK));
+    Array.from({ length }, (_, i) => (rig.now += 1000, rig.file(`${dir}/${i}`, BLOCK)));
   const [ofB, ofA] = [make("b", count), make("a", 10)];
   await rig.copy();
   rig.batch = 16;
