@@ -220,6 +220,16 @@ groups:
         labels: { severity: warning, reason: rehearsal_failed }
         annotations:
           summary: "{{ $labels.mountpoint }}: a sample of files could not be restored from a target; run scoutfs archive status"
+      - alert: ScoutfsArchiveRulesFlawed
+        expr: scoutfs_archive_problem{reason="rules_flawed"} > 0
+        labels: { severity: warning, reason: rules_flawed }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: some files have no rule, or a rule never applies; run scoutfs archive status"
+      - alert: ScoutfsArchiveVerifyingBehind
+        expr: scoutfs_archive_problem{reason="verifying_behind"} > 0
+        labels: { severity: warning, reason: verifying_behind }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: copies are not read as often as verify.every says; run scoutfs archive status"
       - alert: ScoutfsArchiveRestoreDue
         expr: scoutfs_archive_problem{reason="restore_due"} > 0
         labels: { severity: warning, reason: restore_due }

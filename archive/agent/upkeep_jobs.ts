@@ -157,6 +157,12 @@ export const wholePasses = (term: Term, yields: () => boolean): Job[] => [
     pace: ({ policy }) => selfPaced(policy.verify.everyMs),
     yields,
   },
+  {
+    name: "verifying directories",
+    run: check((agent) => verifyDue(agent, term, "self-paced")),
+    pace: ({ policy }) => selfPaced(policy.verify.everyMs),
+    yields,
+  },
   // Reclaiming runs even while writers wait for space, because a full target may be the reason why
   // they wait.
   {

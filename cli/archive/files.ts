@@ -1,6 +1,7 @@
 /** `scoutfs archive copy`, `release`, `stage` and `rescan`. */
 
 import { type CommandOptions, rescan } from "../../archive/agent/commands.ts";
+import { requireSoundRules } from "../../archive/base/policy/policy.ts";
 import type { Outcome } from "../../archive/stored/copies/survey.ts";
 import { type Archive, openArchive } from "../../archive/stored/state/home.ts";
 import { envOf, type HostEnv } from "../../archive/host/env.ts";
@@ -22,6 +23,8 @@ export async function act(
   const archive = await openArchive(env);
   const roots = await namedInodes(report, env, all, recursive, isList);
   if (roots.length > 0) await actOn(report, env, archive, verb, roots, { wait, dryRun, force });
+  // Copy first, since some copies are better than none. But success would mean that all were made.
+  if (verb === "copy") requireSoundRules(env.policy);
 }
 
 export async function actOn(
@@ -45,4 +48,5 @@ export async function rescanAll(report: Report, { dryRun = false }: DryRun): Pro
   const outcomes = new Outcomes(report, "queue", dryRun);
   await rescan(await openArchive(env), { dryRun }, (file) => outcomes.add(shown(env, file)));
   outcomes.summarize();
+  requireSoundRules(env.policy);
 }

@@ -4,6 +4,7 @@ import { dirname, resolve } from "node:path";
 import { isTargetFailure } from "../../archive/base/errors.ts";
 import { NEWEST_FORMAT } from "../../archive/base/format.ts";
 import { type Config, parseConfig } from "../../archive/base/policy/config.ts";
+import { requireSoundRules } from "../../archive/base/policy/policy.ts";
 import { DEFAULT_SPOOL } from "../../archive/base/policy/schema.ts";
 import { extendLocksIfDue } from "../../archive/upkeep/reclaim/locks.ts";
 import { initArchive } from "../../archive/stored/state/ownership.ts";
@@ -15,7 +16,7 @@ import { invalidValue, UsageError } from "../terminal/command.ts";
 import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
 import { uidOf } from "../../archive/host/users.ts";
 import type { DryRun, Report } from "./report.ts";
-import { overlapAmong, whyHiddenLater } from "./target_place.ts";
+import { lostAtReboot, overlapAmong, whyHiddenLater } from "./target_place.ts";
 
 interface InitOptions extends DryRun {
   readonly mount?: string;
@@ -70,7 +71,7 @@ main = { ${target} }
 # A new target can have: compress = "zstd", encrypt = "/etc/scoutfs/archive.key" (from age-keygen)
 
 # Without rules, every file goes to all targets. With rules, the first that matches counts,
-# and a file that matches none gets no copy.
+# and the last must match every file.
 # [[rule]]
 # path = "scratch/**"
 # copies = []
@@ -115,12 +116,18 @@ async function initialize(
   return archive.id;
 }
 
-async function requireUsableDirectories({ targets }: Config): Promise<void> {
+async function requireUsableDirectories({ targets, mount }: Config): Promise<void> {
   const directories = new Map<string, string>();
   for (const [name, t] of targets) if ("directory" in t) directories.set(name, t.directory);
   for (const [name, directory] of directories) {
     const why = whyHiddenLater(directory);
     if (why !== null) throw invalidValue(`target ${name}: ${why}`);
+  }
+  const fleeting = await lostAtReboot(directories, mount);
+  if (fleeting !== null) {
+    const why =
+      "lies in memory, and would be lost at the next reboot: choose a directory on a disk";
+    throw invalidValue(`target ${fleeting}: ${directories.get(fleeting)} ${why}`);
   }
   const overlap = await overlapAmong(directories);
   if (overlap === null) return;
@@ -142,6 +149,7 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
     );
   }
   const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
+  requireSoundRules(config.policy);
   const unknown = replace.find((name) => !config.targets.has(name));
   if (unknown !== undefined) throw invalidValue(`${path} has no target ${unknown}`);
   await requireUsableDirectories(config);

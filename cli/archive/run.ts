@@ -3,6 +3,7 @@
 import { runOnce } from "../../archive/agent/run.ts";
 import { rethrowIfFatal } from "../../archive/base/errors.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
+import { requireSoundRules } from "../../archive/base/policy/policy.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
@@ -33,6 +34,7 @@ export async function onePass(report: Report): Promise<void> {
     { copied, released, staged, failures, hasUnsettled, alerts: [...alerts.values()] },
     `copied ${amountText(copied)}, released ${amountText(released)}`,
   );
+  requireSoundRules(env.policy);
   if (!hasUnsettled) return;
   const settle = durationText(env.policy.settleMs);
   report.result(

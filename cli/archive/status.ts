@@ -8,7 +8,8 @@ import {
 import { type ArchiveVerdict, LEVELS, verdictOf } from "../../archive/service/status/verdict.ts";
 import type { NotChecked } from "../../archive/base/import_source.ts";
 import type { ImportStatus, Need } from "../../archive/transfer/import/status.ts";
-import type { MediumStatus, VerifyRound } from "../../archive/stored/copies/health.ts";
+import type { MediumStatus } from "../../archive/stored/copies/health.ts";
+import type { VerifyRound } from "../../archive/stored/copies/verify_pace.ts";
 import type { LockStatus } from "../../archive/upkeep/reclaim/locks.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";

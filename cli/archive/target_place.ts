@@ -3,15 +3,17 @@
  * target must outlive the host's next reboot, because it holds the only copies of released files.
  */
 
-import { dirname, relative, resolve } from "node:path";
+import { basename, dirname, relative, resolve } from "node:path";
 import { realPathsOf } from "../../archive/host/places.ts";
+import { textOfBytes } from "../../format/text.ts";
 import { type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
-import { exists, realPath } from "../../fs/sys/paths.ts";
+import { exists, realPath, runtimePath } from "../../fs/sys/paths.ts";
 import { fstabLines } from "../fsck/fstab.ts";
 import { editedText } from "../terminal/edited.ts";
 
 const FSTAB = "/etc/fstab";
 const IN_MEMORY = ["tmpfs", "ramfs", "devtmpfs"];
+const RAM_DISK = /^\/dev\/z?ram\d+$/;
 
 export const liesIn = (path: string, folder: string): boolean =>
   `${path}/`.startsWith(`${folder.replace(/\/+$/, "")}/`);
@@ -47,8 +49,32 @@ const mountWith = (real: string): MountEntry | undefined =>
 
 const filesystemOf = (directory: string) => mountWith(resolved(directory));
 
-export const isInMemory = (directory: string): boolean =>
-  IN_MEMORY.includes(filesystemOf(directory)?.type ?? "");
+/** Whether a mounted filesystem, or the devices and files that hold it, end up in memory. */
+function isKeptInMemory(mount: MountEntry | undefined): boolean {
+  if (mount === undefined) return false;
+  if (IN_MEMORY.includes(mount.type)) return true;
+  if (!mount.source.startsWith("/") || !exists(mount.source)) return false;
+  const source = realPath(mount.source),
+    backing = `/sys/block/${basename(source)}/loop/backing_file`;
+  if (RAM_DISK.test(source)) return true;
+  const image = exists(backing) ? textOfBytes(Deno.readFileSync(backing)).slice(0, -1) : source;
+  if (!exists(image) || !Deno.statSync(runtimePath(image)).isFile) return false;
+  const below = mountWith(image);
+  // An image can lie under the very mount point of its own filesystem.
+  return below?.device !== mount.device && isKeptInMemory(below);
+}
+
+export const isInMemory = (directory: string): boolean => isKeptInMemory(filesystemOf(directory));
+
+/**
+ * Returns the name of a target that a reboot would empty, or null. That is harmless only if the
+ * volume at `mountpoint` is lost with it, as in a trial.
+ */
+export async function lostAtReboot(directories: Map<string, string>, mountpoint: string) {
+  const places = await realPathsOf(directories);
+  const [name] = places.find(([, real]) => isKeptInMemory(mountWith(real))) ?? [];
+  return name === undefined || isInMemory(mountpoint) ? null : name;
+}
 
 export const isOnSystemDisk = (directory: string): boolean =>
   filesystemOf(directory)?.target === "/";

@@ -25,3 +25,32 @@ adminTest(
   has "$(recover --directory other)" 'credentials_command = ""$'
   down`,
 );
+
+adminTest(
+  "rules that leave files out are refused, but an agent that starts with them serves",
+  String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
+  configure nas; archive init; cp original $MNT/old; archive release --wait $MNT/old; start_agent
+  printf '%s\n' '[[rule]]' 'path = "*.idx"' 'release = false' >>$TOML
+  refused 'archive.toml:5: .*match no rule' archive init
+  eventually 'grep -q "stays in force.*match no rule" agent.log'
+  stop_agent; echo 1 >$MNT/a.idx
+  fails 1 'match no rule' archive run --once
+  fails 1 'match no rule' archive copy -r $MNT
+  start_agent; cmp original $MNT/old; echo 2 >$MNT/b.idx
+  eventually 'archive status $MNT/b.idx | grep -q "nas (verified)"'
+  fails 1 'rules_flawed' archive status --json
+  printf '%s\n' '[[rule]]' 'copies = ["nas"]' >>$TOML
+  eventually 'grep -q reloaded agent.log && archive status'
+  stop_agent; down`,
+);
+
+adminTest(
+  "init refuses a target in memory, unless the volume is in memory too",
+  String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
+  mkdir ram; mount -t tmpfs ram ram; ln -s ram link
+  printf 'mount = "%s"\nspool = "%s"\ntarget.nas.directory = "%s"\n' $MNT $PWD/{spool,link/nas} >$TOML
+  refused 'target nas: .*lies in memory' archive init
+  test ! -e ram/nas; down
+  cp --sparse=always $META $DATA ram; META=$PWD/ram/$(basename $META) DATA=$PWD/ram/$(basename $DATA)
+  up; archive init; down`,
+);

@@ -72,9 +72,10 @@ archiveTest(
 archiveTest(
   "a target or spool that fails is one line, and nothing is released",
   String.raw`
-  mkdir nas spool index; for dir in nas spool index; do mount -t tmpfs $dir $dir; done
-  configure nas; sed -i "1i index = '$PWD/index'" $TOML
-  archive init; archive run --once; cp original $MNT/f
+  mkdir nas spool index; configure nas; sed -i "1i index = '$PWD/index'" $TOML; archive init
+  # Only filesystems in memory can change their size at will, and init refuses those.
+  mv nas made; mkdir nas; for dir in nas spool index; do mount -t tmpfs $dir $dir; done; cp -a made/. nas
+  archive run --once; cp original $MNT/f
   blocked() { refused "$1" archive run --once; fails 1 'cannot release' archive release $MNT/f; }
   mount -o remount,size=1M nas; blocked 'target nas: .*No space left'
   fails 1 'copied 0 files .0.00 B.' archive run --once

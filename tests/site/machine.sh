@@ -75,7 +75,9 @@ attach_by_path() {
 case $verb in
 build) # NR is the number of hosts. The layers of their root disks follow, and "paths" if paths can fail.
   mkdir -p "$site"/shared/{power,archive,bin,nas}
-  mount -t tmpfs -o size=8G,mode=755 nas "$site/shared/nas"
+  # The overlay hides that the disk is memory, where no archive may lie.
+  mkdir "$site/nas"; mount -t tmpfs -o size=8G,mode=755 nas "$site/nas"; mkdir "$site"/nas/{lower,upper,work}
+  mount -t overlay -o "lowerdir=$site/nas/lower,upperdir=$site/nas/upper,workdir=$site/nas/work" nas "$site/shared/nas"
   truncate -s 4G "$site"/{meta,data}.img
   [ -z "${5:-}" ] || cc -o "$site/slowdisk" "${0%/*}/../helpers/slowdisk.c" $(pkg-config --cflags --libs fuse3)
   ip netns add "$name"
@@ -101,7 +103,7 @@ remove)
     : >"${on%on}cut"
     while [ -e "$on" ]; do sleep 0.1; done
   done
-  for disk in "$site"/host*/root "$site/shared/nas"; do
+  for disk in "$site"/host*/root "$site/shared/nas" "$site/nas"; do
     ! mountpoint -q "$disk" || umount -l "$disk"
   done
   for image in "$site"/*.img "$site"/host*/*.path/disk; do losetup -nO NAME -j "$image" | xargs -r losetup -d; done

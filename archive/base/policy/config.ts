@@ -7,7 +7,7 @@ import * as v from "valibot";
 import { type KeyPath, suggestion, TomlDocument } from "./document.ts";
 import { GlobError } from "./glob_syntax.ts";
 import { globAlikeBelow, globMatcher } from "./globs.ts";
-import type { Policy, Rule } from "./policy.ts";
+import { type Policy, requireSoundRules, type Rule } from "./policy.ts";
 import {
   bucketAddress,
   DIRECTORY,
@@ -45,6 +45,8 @@ export type UserLookup = (name: string) => number | null;
 const TAPE_KEYS = ["changer", "drives", "barcodes"];
 const CHEAP_AUDIT_INODES = 10_000;
 const CHUNK_BYTES = 4 << 20;
+/** The default for `verify.rate`, in bytes per second. Directories may be read faster. */
+const VERIFY_RATE = 10 << 20;
 /** The lower limit of the default for `copy_within`. */
 const LEAST_COPY_WITHIN_MS = 10_000;
 /** By default, `release.down_to` is this much below `release.above`. */
@@ -239,6 +241,26 @@ function ruleOf(context: ConfigContext, rule: RuleSettings, nr: number): Rule {
   };
 }
 
+const hasConditions = ({ path, size, user, project }: RuleSettings): boolean =>
+  [path, size, user, project].some((condition) => condition !== undefined);
+
+/** Returns the mistake if the rules leave a file without a rule, or a rule without files. */
+function flawOf({ file, targets }: ConfigContext, rules: readonly RuleSettings[]) {
+  const general = rules.findIndex((rule) => !hasConditions(rule)), last = rules.length - 1;
+  if (general === last) return undefined;
+  if (general >= 0) {
+    const why =
+      "this rule matches every file, so the rules after it never apply: move it to the end";
+    return file.mistake(["rule", general], `rule: ${why}`).message;
+  }
+  const all = [...targets.keys()].map((name) => `"${name}"`).join(", ");
+  const cure =
+    `add the two lines \`[[rule]]\` and \`copies = [${all}]\` at the end to copy them, ` +
+    "or `[[rule]]` and `copies = []` to leave them without a copy";
+  return file.mistake(["rule", last], `rule: files that match no rule get no copy: ${cure}`)
+    .message;
+}
+
 /** Throws EINVAL for the first mistake, usually as `NAME:LINE: KEY: what is wrong`. */
 export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup): Config {
   const file = new TomlDocument(name, bytes), given = checked(file, [], FILE, file.value);
@@ -250,6 +272,7 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
   if (downTo > above) refuse(file, ["release", "down_to"], "must not be more than release.above");
   const targets = targetsOf(file, given.target, mount), context = { file, mount, targets, uidOf };
   const rules = given.rule.length > 0 ? given.rule : [{ release: true }];
+  const rulesFlaw = flawOf(context, rules);
   const policy: Policy = {
     text: portableText(file),
     settleMs: given.settle,
@@ -284,17 +307,24 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
       waste: given.reclaim.waste,
       paidMs: new Map([...targets].map(([name, t]) => [name, "s3" in t ? paidMsOf(t) : 0])),
     },
-    verify: { everyMs: given.verify.every, bytesPerSecond: given.verify.rate },
+    verify: {
+      everyMs: given.verify.every,
+      bytesPerSecond: given.verify.rate ?? VERIFY_RATE,
+      ...given.verify.rate === undefined &&
+        { selfPaced: new Set(targets.keys().filter((name) => "directory" in targets.get(name)!)) },
+    },
     audit: {
       everyMs: given.audit.every,
       share: given.audit.share,
       cheapInodes: CHEAP_AUDIT_INODES,
     },
     rules: rules.map((rule, nr) => ruleOf(context, rule, nr)),
+    ...rulesFlaw !== undefined && { rulesFlaw },
     agentFiles: [name, ...targets.values().flatMap(filesOf)],
   };
   if (policy.rules.every(({ copies }) => copies.length === 0)) {
-    refuse(file, ["rule", rules.length - 1], "no file would be copied: add a last, empty [[rule]]");
+    requireSoundRules(policy);
+    refuse(file, ["rule", rules.length - 1], "no file would be copied: name a target in `copies`");
   }
   const { metrics = null, user_questions: userQuestions } = given;
   return { mount, spool, index, metrics, userQuestions, targets, policy };

@@ -3,6 +3,9 @@
  * file. config.ts builds the policy from the configuration file.
  */
 
+import { EINVAL } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+
 export interface RuleInput {
   /** The path relative to the volume's root, without a leading slash. */
   readonly path: string;
@@ -84,7 +87,12 @@ export interface Policy {
     readonly paidMs: ReadonlyMap<string, number>;
   };
   /** The background verification of copies. If `bytesPerSecond` is 0, it is switched off. */
-  readonly verify: { readonly everyMs: number; readonly bytesPerSecond: number };
+  readonly verify: {
+    readonly everyMs: number;
+    readonly bytesPerSecond: number;
+    /** The targets that are read beside the others, at a rate that follows their size. */
+    readonly selfPaced?: ReadonlySet<string>;
+  };
   /** Audits are the background passes that check all files or packs. */
   readonly audit: {
     readonly everyMs: number;
@@ -128,8 +136,17 @@ export interface Policy {
    * matches none gets no copies.
    */
   readonly rules: readonly Rule[];
+  /**
+   * The message that refuses these rules, unless exactly the last one matches every file. An agent
+   * that finds such rules when it starts still works by them, since readers depend on it.
+   */
+  readonly rulesFlaw?: string;
   /** The paths of the files that the agent needs in order to stage. They are never released. */
   readonly agentFiles?: readonly string[];
+}
+
+export function requireSoundRules({ rulesFlaw }: Policy): void {
+  if (rulesFlaw !== undefined) throw new FsError(EINVAL, rulesFlaw);
 }
 
 export interface EffectiveRule extends Pick<Rule, "copies" | "release" | "stage" | "keepOnline"> {

@@ -288,7 +288,7 @@ export const FILE = table({
   verify: v.optional(
     table({
       every: v.optional(interval, "90d"),
-      rate: v.optional(scalar('a rate such as "10 MiB/s"', parseRate), "10 MiB"),
+      rate: v.optional(scalar('a rate such as "10 MiB/s"', parseRate)),
     }),
     {},
   ),

@@ -149,6 +149,7 @@ export class AgentDaemon implements AsyncDisposable {
       questions.config = this.#forQuestions();
     }).catch((e: unknown) => ending.abort(e));
     monitor.log(`serving ${config.mount}${stageOnly ? ", staging only" : ""}`);
+    if (config.policy.rulesFlaw !== undefined) monitor.log(`error: ${config.policy.rulesFlaw}`);
     const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);
     const onVerdict = (verdict: ArchiveVerdict | null) => void (this.verdict = verdict);
     return await runAgent(reloadable, {

@@ -10,6 +10,7 @@ import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import type { Configured } from "../../base/env.ts";
 import { runningAgents } from "../../stored/state/roster.ts";
 import type { Config } from "../../base/policy/config.ts";
+import { requireSoundRules } from "../../base/policy/policy.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";
 import { EINVAL } from "../../../format/errno.ts";
@@ -60,6 +61,7 @@ export class Reloader implements AsyncDisposable {
    */
   async take(config: Config, isAsked: boolean, lastStep: () => Promise<void>): Promise<void> {
     const { monitor, volume } = this.env, old = this.#open.config;
+    requireSoundRules(config.policy);
     // First enable the alerts for all targets of the new configuration. An earlier reload may have
     // omitted a target, which silenced its alerts. If that target is now refused, an alert has to
     // say why.

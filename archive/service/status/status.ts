@@ -102,6 +102,8 @@ export interface ArchiveStatus extends Health {
   /** The number of inodes that could not be read while this status was collected. */
   readonly unreadableInodes: number;
   readonly rules: RulesStatus;
+  /** Why the rules of this host's configuration must be mended, or null. */
+  readonly rulesFlaw: string | null;
   readonly arePinsApplied: boolean;
   readonly newestPoint: number | null;
   readonly imports: ImportStatus[];
@@ -304,6 +306,7 @@ async function readStatus(
     incompletePacks,
     unreadPacks,
     rules,
+    rulesFlaw: policy.rulesFlaw ?? null,
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
     imports: importStatuses(imports, {

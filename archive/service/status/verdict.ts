@@ -221,6 +221,21 @@ export const REASONS: readonly Reason[] = [
         "run `scoutfs archive rescan` to allow that",
   },
   {
+    id: "rules_flawed",
+    level: "warning",
+    text: ({ rulesFlaw }) => rulesFlaw ?? false,
+  },
+  {
+    id: "verifying_behind",
+    level: "warning",
+    text: ({ verifyRound: { isTooSlow, overdue } }) =>
+      isTooSlow
+        ? "verifying cannot read all copies within verify.every: raise verify.rate or verify.every"
+        : overdue.length > 0 &&
+          `copies on ${overdue.join(", ")} have gone unread for twice verify.every: ` +
+            "run `scoutfs archive verify`",
+  },
+  {
     id: "catalog_damaged",
     level: "warning",
     text: ({ catalogProblems }) => catalogProblems.length > 0 && "a restore point cannot be read",

@@ -19,6 +19,7 @@ import { rethrowIfFatal } from "../../base/errors.ts";
 import { droppedState } from "../state/dropped.ts";
 import { DAMAGE_ALERT, isDamaged, REPAIR_ADVICE, unmarkingDamaged } from "../state/damage.ts";
 import { changeAll } from "../state/inodes.ts";
+import { type VerifyRound, verifyRoundOf } from "./verify_pace.ts";
 import { DAMAGED, FOREVER } from "../state/queues.ts";
 
 export interface MediumStatus {
@@ -33,22 +34,6 @@ export interface MediumStatus {
   readonly lastRead: number;
   /** Every copy on the medium has been stored or verified since this time. */
   readonly allReadSince: number;
-}
-
-/** One round of the agent's background verification, which reads every copy that is not cold. */
-export interface VerifyRound {
-  readonly bytes: number;
-  /**
-   * The round's shortest duration at `verify.rate`. Null if the rate is 0, which disables
-   * verifying.
-   */
-  readonly ms: number | null;
-  /** The setting `verify.rate`. */
-  readonly bytesPerSecond: number;
-  /** The setting `verify.every`. */
-  readonly everyMs: number;
-  /** True if a round takes longer than `verify.every`. */
-  readonly isTooSlow: boolean;
 }
 
 export interface Health {
@@ -98,14 +83,6 @@ const statusOf = ({ target, barcode, groups }: Medium): MediumStatus => ({
   lastRead: groups.reduce((at, { newest }) => Math.max(at, newest), 0),
   allReadSince: groups.reduce((at, { oldest }) => Math.min(at, oldest), Infinity),
 });
-
-function verifyRoundOf({ targets, policy }: Archive, media: readonly Medium[]): VerifyRound {
-  const { bytesPerSecond, everyMs } = policy.verify;
-  const read = media.filter(({ target }) => !targets.get(target)!.isCold);
-  const bytes = sumOf(read.flatMap(({ groups }) => groups), "bytes");
-  const ms = bytesPerSecond === 0 ? null : Math.ceil(1000 * bytes / bytesPerSecond);
-  return { bytes, ms, bytesPerSecond, everyMs, isTooSlow: ms !== null && ms > everyMs };
-}
 
 async function endangeredIn(copies: Copies, weak: readonly Kind[]) {
   const seen = new Set<number>(), goodOf = ({ sample }: Kind) => goodCopies(copies, sample);

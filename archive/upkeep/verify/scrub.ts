@@ -1,7 +1,7 @@
 /**
  * The keeper's background verification. Reads the copies that have not been read for
- * `verify.every`, pausing so as not to exceed `verify.rate`. It only records which copies are bad,
- * and the agent's repair job (repair.ts) replaces them.
+ * `verify.every`, pausing so as not to exceed the rate of their lane (verify_pace.ts). It only
+ * records which copies are bad, and the agent's repair job (repair.ts) replaces them.
  *
  * The tallies of the records (state/tally.ts) serve as the queue. Only one batch of records, or the
  * records of one cartridge, are in memory at a time.
@@ -31,6 +31,7 @@ import {
   Tallier,
   Tallies,
 } from "../../stored/copies/media.ts";
+import { type Lane, laneOf } from "../../stored/copies/verify_pace.ts";
 import { repairCatalog } from "./repair_catalog.ts";
 import { reconcileAll } from "./reconcile.ts";
 
@@ -127,11 +128,21 @@ class Problems {
   }
 }
 
-/** Verifies the copies that are due. The keeper may call this at any time. */
-export async function verifyDue(agent: Agent, term?: Term): Promise<Problem[]> {
-  const { clock } = agent, problems = new Problems(agent.monitor);
-  if (agent.policy.verify.bytesPerSecond === 0) return [];
-  const media = await (await currentTallies(agent)).media(), now = clock.now();
+/**
+ * Verifies the copies that are due on the targets of one lane. The keeper may call this at any
+ * time. The lane `limited` also runs the checks that concern no single target.
+ */
+export async function verifyDue(
+  agent: Agent,
+  term?: Term,
+  lane: Lane = "limited",
+): Promise<Problem[]> {
+  const { clock, policy } = agent, problems = new Problems(agent.monitor);
+  if (policy.verify.bytesPerSecond === 0) return [];
+  if (lane === "self-paced" && !policy.verify.selfPaced?.size) return [];
+  const all = await (await currentTallies(agent)).media(), now = clock.now();
+  const { media, bytesPerSecond } = laneOf(agent, lane, all);
+  const look = async () => void (lane === "limited" && await lookAround(agent, problems));
   const hasDue = ({ state, oldest, newest }: GroupSum) =>
     [oldest, newest].some((at) => isDue(agent, { state, at }, now));
   const oldest = ({ groups }: Medium) => Math.min(...groups.map((group) => group.oldest));
@@ -141,7 +152,7 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<Problem[]> {
     await term?.require();
     if (!isOlder(lookedAt, LOOK_AROUND_MS, clock.now())) return;
     lookedAt = clock.now();
-    await lookAround(agent, problems);
+    await look();
   };
   for (const medium of media.sort((a, b) => oldest(a) - oldest(b))) {
     if (isOutdated(agent)) return problems.all;
@@ -164,9 +175,9 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<Problem[]> {
     const records = barcode === null
       ? dueIn(agent, due, now)
       : await onCartridge(agent, readable, isWhole ? "all" : "due");
-    await verifyMedium(agent, medium, records, betweenPacks, problems);
+    await verifyMedium(agent, medium, records, { betweenPacks, bytesPerSecond }, problems);
   }
-  await lookAround(agent, problems);
+  await look();
   return problems.all;
 }
 
@@ -198,7 +209,7 @@ async function verifyMedium(
   agent: Agent,
   medium: Medium,
   due: Iterable<PackRecord> | AsyncIterable<PackRecord>,
-  betweenPacks: () => Promise<void>,
+  { betweenPacks, bytesPerSecond }: { betweenPacks(): Promise<void>; bytesPerSecond: number },
   problems: Problems,
 ) {
   const { target, barcode } = medium, { isCold } = agent.targets.get(target)!;
@@ -230,7 +241,7 @@ async function verifyMedium(
     }
     owed += isRead ? size : 0;
     // Do not pause within a cartridge, because a tape drive must keep streaming.
-    if (barcode === null) owed = await rest(agent, owed);
+    if (barcode === null) owed = await rest(agent, 1000 * owed / bytesPerSecond);
   }
   if (bySize > 0 && !isCold) {
     agent.monitor.log(
@@ -238,7 +249,7 @@ async function verifyMedium(
     );
   }
   if (failures === 0) problems.end(subject);
-  await rest(agent, owed);
+  await rest(agent, 1000 * owed / bytesPerSecond);
 }
 
 /**
@@ -251,11 +262,10 @@ async function verifyRecorded(agent: Agent, name: string, id: string) {
   return location ? await verifyCopy(copies, record!, location) : null;
 }
 
-async function rest(agent: Agent, bytes: number): Promise<0> {
-  const { clock, policy } = agent;
-  for (let ms = 1000 * bytes / policy.verify.bytesPerSecond; ms > 0; ms -= LONGEST_SLEEP_MS) {
+async function rest(agent: Agent, ms: number): Promise<0> {
+  for (; ms > 0; ms -= LONGEST_SLEEP_MS) {
     if (isOutdated(agent)) break;
-    await clock.sleep(Math.min(Math.ceil(ms), LONGEST_SLEEP_MS));
+    await agent.clock.sleep(Math.min(Math.ceil(ms), LONGEST_SLEEP_MS));
   }
   return 0;
 }

@@ -227,7 +227,7 @@ Deno.test("packs that move to another cartridge are counted there", async () => 
   }
 });
 
-Deno.test("status says how long a round of verifying takes, and stays ok when that is too long", async () => {
+Deno.test("status says how long a round of verifying takes, and warns when that is too long", async () => {
   const rig = await Rig.make(["a", "b"]);
   await rig.once();
   await addRecords(rig, 3);
@@ -237,7 +237,7 @@ Deno.test("status says how long a round of verifying takes, and stays ok when th
     return [ms, isTooSlow, verdictOf(status).level];
   };
   assert.deepEqual(await roundAt(100), [60_000, false, "ok"]);
-  assert.deepEqual(await roundAt(50), [120_000, true, "ok"]);
+  assert.deepEqual(await roundAt(50), [120_000, true, "warning"]);
   assert.deepEqual(await roundAt(0), [null, false, "ok"]);
   rig.places.b.isCold = true;
   assert.deepEqual(await roundAt(50), [60_000, false, "ok"]);
@@ -256,4 +256,35 @@ Deno.test("the inventory holds a part of the records at a time, and misses none"
     sizes.set(inventory.copies, (sizes.get(inventory.copies) ?? 0) + editions.length);
   }
   assert.deepEqual([...sizes.values()], [2048, 52]);
+});
+
+Deno.test("by default, verifying keeps up with directories, whatever a bucket holds up", async () => {
+  const rig = await Rig.make(["dir", "bucket"]), everyMs = 3_600_000, reads = new Set<string>();
+  for (let i = 0; i < 5; i++) await (rig.file(`${i}`, 100_000), rig.once());
+  rig.set({ verify: { everyMs, bytesPerSecond: 1, selfPaced: new Set(["dir"]) } });
+  rig.now += everyMs;
+  await rig.whileRunning(
+    () => rig.sleep(0.6 * everyMs),
+    (what) => void (/: read packs/.test(what) && reads.add(what)),
+  );
+  const countOn = (name: string) => [...reads].filter((what) => what.startsWith(name)).length;
+  assert.deepEqual([countOn("dir"), countOn("bucket")], [5, 1]);
+  const isTooSlow = async () => (await statusOf(rig)).verifyRound.isTooSlow;
+  assert.ok(await isTooSlow());
+  rig.places.bucket.isCold = true;
+  assert.ok(!await isTooSlow());
+});
+
+Deno.test("status warns while copies are overdue, however high the rate", async () => {
+  const rig = await Rig.make(["a"]), { everyMs } = rig.policy.verify;
+  const isBehind = async () =>
+    verdictOf(await statusOf(rig)).reasons.some(({ id }) => id === "verifying_behind");
+  rig.file("f");
+  await rig.once();
+  rig.now += 1.9 * everyMs;
+  assert.ok(!await isBehind());
+  rig.now += 0.2 * everyMs;
+  assert.ok(await isBehind());
+  await rig.verify();
+  assert.ok(!await isBehind());
 });

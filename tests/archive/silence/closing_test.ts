@@ -42,7 +42,7 @@ adminTest(
   SITE + String.raw`
   printf '#!/bin/sh\ntouch %s/asked\necho 0\n' $PWD >bin/id; chmod +x bin/id
   start_agent; hang 25
-  printf '[[rule]]\nuser = "alice"\ncopies = ["a"]\n' >rule; cat $TOML rule >new; mv new $TOML; kill -HUP $agent
+  sed "s/^path = 'far.*/&\nuser = 'alice'/" $TOML >new; mv new $TOML; kill -HUP $agent
   eventually '[ -e asked ] || [ -e guarded ]'
   come_back; finish
 `,

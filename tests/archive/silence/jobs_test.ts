@@ -80,6 +80,7 @@ const JOBS: Record<string, (run: Run) => boolean> = {
     "storing the configuration",
     "tending tapes",
     "the gateway's flags",
+    "verifying directories",
     "watching the drives",
     "watching the space",
   ].map((name) => [name, ENDS])),

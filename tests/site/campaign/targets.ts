@@ -34,11 +34,12 @@ export class Targets implements AsyncDisposable {
   }
 
   async fillFileServer(): Promise<() => Promise<unknown>> {
-    const size = (column: string) => `$(df -k --output=${column} ${this.nas} | tail -1 | xargs)k`;
+    const disk = `${this.site.dir}/nas`;
+    const size = (column: string) => `$(df -k --output=${column} ${disk} | tail -1 | xargs)k`;
     const whole = await bash(`echo ${size("size")}`);
     // It is refused if more has been written meanwhile.
-    await bash(`until mount -o remount,size=${size("used")} ${this.nas}; do sleep 0.1; done`);
-    return () => bash(`mount -o remount,size=${whole} ${this.nas}`);
+    await bash(`until mount -o remount,size=${size("used")} ${disk}; do sleep 0.1; done`);
+    return () => bash(`mount -o remount,size=${whole} ${disk}`);
   }
 
   /** Removes the directories that were drained or lost. */

@@ -81,7 +81,7 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
           waste: 0.05,
           paidMs: new Map([["nas", 0], ["cloud", 90 * DAY_MS]]),
         },
-        verify: { everyMs: 90 * DAY_MS, bytesPerSecond: 10 << 20 },
+        verify: { everyMs: 90 * DAY_MS, bytesPerSecond: 10 << 20, selfPaced: new Set(["nas"]) },
         audit: { everyMs: 7 * DAY_MS, share: 0.1, cheapInodes: 10_000 },
         rules: [],
       },
@@ -131,6 +131,20 @@ Deno.test("a rule matches when all its conditions hold", () => {
   const isKept = (other: object) => !effectiveRule(policy, { ...file, ...other }, ["a"]).release;
   assert.ok([{}, { uid: 7 }, { size: 2047 }].every(isKept));
   assert.ok(![{ size: 1023 }, { size: 2048 }, { uid: 0 }, { project: 0n }].some(isKept));
+});
+
+Deno.test("exactly the last rule must match every file", () => {
+  const flawOf = (...rules: string[]) =>
+    parse(LEAST + rules.map((rule) => `[[rule]]\n${rule}\n`).join("")).policy.rulesFlaw;
+  for (const condition of ['path = "*.idx"', 'size = "> 1"', "user = 7", "project = 5"]) {
+    assert.match(
+      flawOf(condition)!,
+      /^f:\d+: .*`\[\[rule]]` and `copies = \["\w+"]`.*`copies = \[]`/,
+    );
+    assert.match(flawOf("", condition, "")!, /never apply: move it to the end$/);
+    for (const last of ["", "copies = []"]) assert.equal(flawOf(condition, last), undefined);
+  }
+  assert.equal(flawOf(), undefined);
 });
 
 Deno.test("of the rules of a file's names, the strictest says how it is staged", () => {
