@@ -18,6 +18,7 @@ import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { errnoOf } from "../../../fs/io/errors.ts";
 import { gatherUpdate, getInode, writeInode } from "../../../fs/ops/inode.ts";
 import { write, type WriteRequest } from "../../../fs/ops/data.ts";
+import { writeOut } from "../../../fs/ops/write_out.ts";
 import { decodeExtent, FileExtents } from "../../../fs/ops/extent_items.ts";
 import { type Extent, isOffline, isOnline, removeExtents } from "../../../fs/ops/extents.ts";
 import { FALLOC_FL_KEEP_SIZE, fallocate } from "../../../fs/ops/fallocate.ts";
@@ -466,6 +467,24 @@ Deno.test("no space: ENOSPC, then deletions make room again", async () => {
   }
   await m.unmount();
   checkData(cluster);
+});
+
+Deno.test("a write-out that finds no space is reported, and keeps its pages that have blocks", async () => {
+  const m = await LocalFs.mount(await LocalCluster.make({ dataBytes: 16 << 20 }));
+  const ino = await newFile(m, "f"), filler = await newFile(m, "filler");
+  const reserve = async (ino: number, offset: number, length: number) =>
+    await fallocate(m.fs, { ino, mode: 0, offset, length, caller });
+  await resize(m, ino, 8 * SM_SIZE);
+  await reserve(ino, 2 * SM_SIZE, 2 * SM_SIZE);
+  assert.equal(await errno(reserve(filler, 0, 32 << 20)), ENOSPC);
+  const how = { append: false, direct: false, sync: false, killSuidgid: false, pageWrite: true };
+  const data = new Uint8Array(8 * SM_SIZE).fill(1);
+  const written = writeOut(m.fs, { ...how, ino, offset: 0, data, caller, id: nextId++ });
+  assert.equal(await errno(Promise.resolve(written)), ENOSPC);
+  const kept = new Uint8Array(data.length).fill(1, 2 * SM_SIZE, 4 * SM_SIZE);
+  assert.deepEqual(await get(m, ino, 0, data.length), kept);
+  assert.match(m.log.join(), /a write to \/f .* is lost/);
+  await m.unmount();
 });
 
 Deno.test("fallocate: modes, sizes, counters", async () => {
