@@ -31,6 +31,8 @@ export const command: CommandSpec = {
       .argument("[data-device]", "its data device")
       .argument("[mountpoint]", "an empty directory, which is made if it is missing")
       .option("--archive <TARGET>", "archive to this directory, or to https://HOST/BUCKET")
+      .option("--encrypt", "with --archive: encrypt, by /etc/scoutfs/archive.key; made if missing")
+      .option("--plain", "with --archive: do not encrypt; a bucket needs this or --encrypt")
       .option("-a, --address <ADDRESS[:PORT]>", "with several hosts: this host's IPv4 address")
       .option("--fence <WAY>", "with several hosts: scsi, ipmi, pdu, aws, or a command's full path")
       .option("--fence-args <ARGS>", "the command's arguments (default for ours: --restart)")
@@ -56,6 +58,12 @@ export const command: CommandSpec = {
         const { fence = "none", dryRun = false } = options;
         if (!meta || !data || !mountpoint) {
           throw new UsageError("must provide both devices and a mount point");
+        }
+        if (options.encrypt && options.plain) {
+          throw new UsageError("--encrypt and --plain exclude each other");
+        }
+        if ((options.encrypt || options.plain) && options.archive === undefined) {
+          throw new UsageError("--encrypt and --plain need --archive");
         }
         const plan = planOf({ ...options, meta, data, mountpoint, fence });
         const findings = await withPlannedFiles(

@@ -15,6 +15,7 @@ import { exists, removeFile } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
 import { uidOf } from "../../archive/host/users.ts";
+import { requirePrivateCredentials } from "./credentials.ts";
 import type { DryRun, Report } from "./report.ts";
 import { lostAtReboot, overlapAmong, whyHiddenLater } from "./target_place.ts";
 
@@ -22,6 +23,7 @@ interface InitOptions extends DryRun {
   readonly mount?: string;
   readonly directory?: string;
   readonly s3?: string;
+  readonly encrypt?: string;
   readonly spool?: string;
   readonly replace?: readonly string[];
   readonly format?: string;
@@ -35,10 +37,12 @@ function quoted(path: string): string {
 }
 
 /** Returns the settings of the one target that the options name, or null if they name none. */
-function targetText({ directory, s3 }: InitOptions, configPath: string): string | null {
+function targetText({ directory, s3, encrypt }: InitOptions, configPath: string): string | null {
   if (directory && s3) throw new UsageError("--directory and --s3 exclude each other");
-  if (!s3) return directory ? `directory = ${quoted(directory)}` : null;
-  return `s3 = ${JSON.stringify(s3)}, credentials = ${quoted(`${dirname(configPath)}/s3.key`)}`;
+  const key = encrypt === undefined ? "" : `, encrypt = ${quoted(encrypt)}`;
+  if (!s3) return directory ? `directory = ${quoted(directory)}${key}` : null;
+  const credentials = quoted(`${dirname(configPath)}/s3.key`);
+  return `s3 = ${JSON.stringify(s3)}, credentials = ${credentials}${key}`;
 }
 
 const configText = (
@@ -143,7 +147,7 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
   const path = report.options.config, wanted = format === undefined ? undefined : +format;
   const target = targetText(options, path);
   const text = mount && target ? configText(mount, target, spool || DEFAULT_SPOOL) : null;
-  if (text === null && (mount ?? directory ?? s3 ?? spool) !== undefined) {
+  if (text === null && (mount ?? directory ?? s3 ?? spool ?? options.encrypt) !== undefined) {
     throw new UsageError(
       "writing a configuration needs both --mount and --directory, or --mount and --s3",
     );
@@ -153,6 +157,9 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
   const unknown = replace.find((name) => !config.targets.has(name));
   if (unknown !== undefined) throw invalidValue(`${path} has no target ${unknown}`);
   await requireUsableDirectories(config);
+  for (const one of config.targets.values()) {
+    if ("s3" in one && one.credentials !== undefined) requirePrivateCredentials(one.credentials);
+  }
   await using env = await openEnv(config, report.monitor);
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
   if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));

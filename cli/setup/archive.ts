@@ -5,11 +5,14 @@
 
 import { resolve } from "node:path";
 import { parse, TomlError } from "smol-toml";
+import { KEY_BYTES } from "../../archive/base/policy/age_keys.ts";
+import { AgeIdentity } from "../../archive/stored/targets/encoding/key_file.ts";
 import { EIO } from "../../format/errno.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { selfArgs } from "../../fs/sys/self.ts";
+import { requirePrivateCredentials } from "../archive/credentials.ts";
 import {
   isInMemory,
   isOnSystemDisk,
@@ -21,6 +24,7 @@ import { invalidValue } from "../terminal/command.ts";
 import { CONFIG_DIR, textOf } from "./definitions.ts";
 
 const CONFIG = `${CONFIG_DIR}/archive.toml`, CREDENTIALS = `${CONFIG_DIR}/s3.key`;
+const KEY_NAME = "archive.key", KEY = `${CONFIG_DIR}/${KEY_NAME}`;
 
 export const AGENT_UNIT = "scoutfs-archive";
 /** The agent cannot write to these folders, because its unit has `ProtectSystem=full`. */
@@ -42,11 +46,26 @@ export function isArchived(mountpoint: string): boolean {
 export interface ArchivePlan {
   /** The arguments of `scoutfs archive init`. There are none if the configuration exists. */
   readonly initArgs: readonly string[];
+  /** The key to make, unless it exists or is not wanted. */
+  readonly files: readonly { name: string; text: string; mode: number }[];
   readonly warnings: readonly string[];
 }
 
+/**
+ * The administrator's choice. A bucket has no default: plain packs show all files to its provider,
+ * and a lost key loses them all.
+ */
+export interface Encryption {
+  readonly encrypt?: boolean;
+  readonly plain?: boolean;
+}
+
 /** Checks a target, which is a directory or the URL of a bucket. Throws FsError. */
-export function planArchive(target: string, mountpoint: string): ArchivePlan {
+export function planArchive(
+  target: string,
+  mountpoint: string,
+  { encrypt, plain }: Encryption,
+): ArchivePlan {
   const isBucket = /^https?:\/\//.test(target), place = isBucket ? target : resolve(target);
   if (!isBucket && !/^\.{0,2}\//.test(target)) {
     throw invalidValue(
@@ -60,7 +79,16 @@ export function planArchive(target: string, mountpoint: string): ArchivePlan {
     : [];
   // If the configuration already names this target, `init` needs no arguments. It must still run,
   // because the volume may have been created anew since the configuration was written.
-  if (isArchived(mountpoint) && namesTarget(place)) return { initArgs: [], warnings };
+  const known = isArchived(mountpoint) ? targetAt(place) : undefined;
+  if (known !== undefined) {
+    if (known.encrypt === undefined ? !encrypt : !plain) {
+      return { initArgs: [], files: [], warnings };
+    }
+    const state = encrypt ? "plain" : "encrypted";
+    throw invalidValue(
+      `${CONFIG} has this target as ${state}, which cannot change: choose a new one`,
+    );
+  }
   if (exists(CONFIG)) {
     throw invalidValue(`${CONFIG} is for another volume or target: edit it, and omit --archive`);
   }
@@ -69,7 +97,26 @@ export function planArchive(target: string, mountpoint: string): ArchivePlan {
       `${CREDENTIALS} is missing: write the bucket's ID:SECRET into it, with mode 600`,
     );
   }
-  return { initArgs: ["--mount", mountpoint, isBucket ? "--s3" : "--directory", place], warnings };
+  if (isBucket) requirePrivateCredentials(CREDENTIALS);
+  if (isBucket && !encrypt && !plain) {
+    throw invalidValue(
+      `--archive ${target}: add --encrypt, and keep a copy of ${KEY} elsewhere, or add --plain ` +
+        "to let the bucket's provider read all files",
+    );
+  }
+  const initArgs = ["--mount", mountpoint, isBucket ? "--s3" : "--directory", place];
+  if (!encrypt) return { initArgs, files: [], warnings };
+  return {
+    initArgs: [...initArgs, "--encrypt", KEY],
+    files: exists(KEY) ? [] : [newKey()],
+    warnings,
+  };
+}
+
+/** Makes a key file as `age-keygen` does. */
+function newKey(): ArchivePlan["files"][number] {
+  const { text, publicKey } = new AgeIdentity(crypto.getRandomValues(new Uint8Array(KEY_BYTES)));
+  return { name: KEY_NAME, text: `# public key: ${publicKey}\n${text}\n`, mode: 0o600 };
 }
 
 function whyUnfit(directory: string, mountpoint: string): string | null {
@@ -80,9 +127,9 @@ function whyUnfit(directory: string, mountpoint: string): string | null {
   return whyHiddenLater(directory);
 }
 
-function namesTarget(place: string): boolean {
+function targetAt(place: string): { encrypt?: string } | undefined {
   const { target = {} } = parse(textOf(CONFIG) ?? "");
-  return Object.values(target).some(({ directory, s3 }) => directory === place || s3 === place);
+  return Object.values(target).find(({ directory, s3 }) => directory === place || s3 === place);
 }
 
 /** Runs `scoutfs archive init`, which prints its own results. Throws FsError. */

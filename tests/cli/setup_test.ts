@@ -121,7 +121,27 @@ const SINGLE = String.raw`
   refused 'if that host is off, run setup with --force' $other
   unchanged setup -n --force $other; grep 'warning: fencing 10.9.0.2 would fail' said`;
 
+const BUCKET = String.raw`
+  scoutfs mkfs -f --size 1G meta data; setup() { scoutfs setup meta data vol "$@"; }
+  url=http://127.0.0.1:1/bucket; key=/etc/scoutfs/archive.key
+  echo id:secret | install -Dm644 /dev/stdin /etc/scoutfs/s3.key
+  refused 'chmod 600' --archive $url --plain; chmod 600 /etc/scoutfs/s3.key
+  refused 'add --encrypt.*or add --plain' --archive $url
+  refused 'exclude each other' --archive $url --plain --encrypt
+  refused 'need --archive' --encrypt
+  unchanged setup -n --archive $url --plain; grep "init .* --s3 $url$" said
+  unchanged setup -n --archive $url --encrypt; grep "init .* --encrypt $key$" said
+  # The unit counts as started, so setup makes the key, and then init finds no volume.
+  tool systemctl 'case $* in *LoadState*) echo loaded;; *ActiveState*) [ -e did ] && echo active || echo inactive;;
+    *NRestarts*) echo 0;; is-enabled*) false;; list-jobs*) ;; *) echo "$*" >>did;; esac'
+  setup --archive $url --encrypt || true; [ $(stat -c %a $key) = 600 ]; cp -p $key made
+  setup --archive $url --encrypt --force || true; cmp $key made
+  scoutfs mount -o metadev_path=meta,quorum_slot_nr=0 data vol; trap 'umount vol' EXIT
+  scoutfs archive init -c own.toml --mount vol --directory ../nas --spool spool --encrypt $key 2>&1 |
+    grep "encrypted for $(grep -o 'age1.*' $key)"`;
+
 const SCRIPTS = {
+  "setup sends nothing to a bucket without a choice, and makes a key only once": BUCKET,
   "setup asks a single host for no address, key or fencing, and asks several hosts": SINGLE,
   "setup checks first, writes once, and replaces nothing unasked": FIRST,
   "setup examines a running member, and lets a host join after the leader has died": RUNNING,

@@ -88,6 +88,8 @@ adminTest(
   is_online $MNT/key; is $(scoutfs stat -s offline_blocks $MNT/other) 1
 
   chmod 644 $MNT/key
+  cp $TOML open; echo "target.cloud = { s3 = 'http://127.0.0.1:1/b', credentials = '$MNT/key' }" >>open
+  refused 'chmod 600' scoutfs archive init -c open
   refused 'chmod 600' archive import --credentials $MNT/key http://127.0.0.1:1/bucket $MNT/in
   closed() { archive export --tar - key >&-; }
   refused 'standard output is closed' closed; archive export --tar - key >/dev/null
