@@ -41,11 +41,13 @@ import type { Pressure } from "../space/pressure.ts";
 
 /**
  * Waits until the indexes contain all changes that any node has made up to now. If a node does not
- * commit in time, gives up and logs a warning.
+ * commit in time, gives up and raises an alert. The command then does what it can, and fails.
  */
 export async function catchUp(archive: Archive): Promise<void> {
   if (await awaitCommits(archive)) return;
-  archive.monitor.log("warning: another node does not commit: the latest changes are left out");
+  const line =
+    "another node does not commit, so the latest changes are left out: run `scoutfs status`";
+  archive.monitor.raise("commits", line);
 }
 
 export interface PassOptions {

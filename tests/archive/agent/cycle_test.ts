@@ -308,3 +308,10 @@ Deno.test("the alert of an hourly job ends soon after the outage that it has met
     assert.deepEqual([...alerts], []);
   });
 });
+
+Deno.test("a command that leaves out another node's changes ends with an alert", async () => {
+  const rig = await Rig.make(), archive = await rig.archive(), stuck = rig.disk.seq - 1;
+  const volume = { ...archive.volume, committedSeq: () => Promise.resolve(stuck) };
+  await copyFiles({ ...archive, volume }, [1], { wait: false, dryRun: false }, () => {});
+  assert.match([...archive.monitor.alerts.values()].join(), /latest changes are left out/);
+});
