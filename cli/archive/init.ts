@@ -139,6 +139,15 @@ async function requireUsableDirectories({ targets, mount }: Config): Promise<voi
   throw invalidValue(`target ${inner}: ${directories.get(inner)} lies in target ${outer}`);
 }
 
+/** Locked packs alone bring no file's name back after an intruder has deleted the restore points. */
+function requireLockedPoints({ targets, policy }: Config): void {
+  const locked = [...targets].filter(([, t]) => "s3" in t && t.lock_for !== undefined).map((
+    [name],
+  ) => name);
+  if (locked.length === 0 || locked.some((name) => policy.catalog.targets.includes(name))) return;
+  throw invalidValue(`no restore point would be locked: add ${locked[0]} to catalog.targets`);
+}
+
 export async function init(report: Report, options: InitOptions): Promise<void> {
   const { mount, directory, s3, spool, replace = [], format, dryRun } = options;
   if (format !== undefined && !(/^[1-9]$/.test(format) && +format <= NEWEST_FORMAT)) {
@@ -154,6 +163,7 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
   }
   const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
   requireSoundRules(config.policy);
+  requireLockedPoints(config);
   const unknown = replace.find((name) => !config.targets.has(name));
   if (unknown !== undefined) throw invalidValue(`${path} has no target ${unknown}`);
   await requireUsableDirectories(config);

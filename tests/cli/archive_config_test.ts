@@ -45,12 +45,16 @@ adminTest(
 );
 
 adminTest(
-  "init refuses a target in memory, unless the volume is in memory too",
+  "init refuses unlocked restore points, and a target in memory unless the volume is there too",
   String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
   mkdir ram; mount -t tmpfs ram ram; ln -s ram link
   printf 'mount = "%s"\nspool = "%s"\ntarget.nas.directory = "%s"\n' $MNT $PWD/{spool,link/nas} >$TOML
   refused 'target nas: .*lies in memory' archive init
-  test ! -e ram/nas; down
+  test ! -e ram/nas; cp $TOML locked
+  echo 'target.vault = { s3 = "http://127.0.0.1:1/b", credentials = "/k", lock_for = "1d" }' >>locked
+  echo 'catalog.targets = ["nas"]' >>locked
+  refused 'add vault to catalog.targets' scoutfs archive init -c locked
+  down
   cp --sparse=always $META $DATA ram; META=$PWD/ram/$(basename $META) DATA=$PWD/ram/$(basename $DATA)
   up; archive init; down`,
 );
