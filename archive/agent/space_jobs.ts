@@ -10,12 +10,13 @@ import { freePreallocated } from "../transfer/space/preallocation.ts";
 import { enforceQuotas } from "../transfer/space/quota_rules.ts";
 import { survey } from "../stored/copies/survey.ts";
 import { hasPins } from "../stored/state/pins.ts";
-import { FOREVER, RELEASABLE } from "../stored/state/queues.ts";
+import { FOREVER } from "../stored/state/queues.ts";
 import type { Agent } from "../agent.ts";
 import { scanSteps } from "../transfer/copy/changed_rules.ts";
 import { Member } from "../transfer/nodes/member.ts";
 import { Pressure } from "../transfer/space/pressure.ts";
 import { releasePass } from "../transfer/space/release_pass.ts";
+import { queuedForReleasing } from "../transfer/space/release_queue.ts";
 import { followPins } from "../transfer/stage/pinned.ts";
 import { repairPacksOf } from "../upkeep/verify/repair.ts";
 import { attempt, chore, CHORES_MS, IDLE_CHORES_MS, IDLE_MS, type Job } from "./job.ts";
@@ -112,9 +113,11 @@ export const lacksStagingRoom = ({ staging, clock }: Agent, member: Member): boo
 export function repairingForSpace(pressure: Pressure, member: Member): Job {
   const isNeeded = (agent: Agent) => pressure.isUrgent || lacksStagingRoom(agent, member);
   async function* nextToRelease(agent: Agent) {
-    for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
-      yield (await survey(agent, entries)).files;
-      if (!isNeeded(agent)) return;
+    for (const walk of queuedForReleasing(agent, FOREVER)) {
+      for await (const entries of walk) {
+        yield (await survey(agent, entries)).files;
+        if (!isNeeded(agent)) return;
+      }
     }
   }
   return {

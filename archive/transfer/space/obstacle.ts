@@ -27,7 +27,7 @@ import { longestOf, type Pin, pinLookup } from "../../stored/state/pins.ts";
 import { filesBeingWritten } from "../../stored/state/space.ts";
 import { blocksOf } from "../read/compare.ts";
 import { Proofs } from "./proofs.ts";
-import { Rereads } from "./rereads.ts";
+import { type ReadResults, Rereads } from "./rereads.ts";
 
 /** Why a file may not be released. */
 export type Obstacle =
@@ -133,12 +133,16 @@ export class ReleaseCheck {
     await this.agent.inodesAmong?.(policyInForce(this.agent).agentFiles ?? []).catch(rethrowIfFatal)
   );
   readonly copies = once(() => Copies.of(this.agent));
-  readonly rereads = once(async () => new Rereads(this.agent, await this.copies()));
+  readonly rereads = once(async () =>
+    new Rereads(this.agent, await this.copies(), this.readResults)
+  );
 
+  /** `readResults` takes over what an earlier check of these files has read from their copies. */
   constructor(
     readonly agent: Agent,
     private readonly files: readonly SurveyedFile[],
     readonly purpose: Purpose,
+    readonly readResults: ReadResults = new Map(),
   ) {}
 
   async pinsOver({ info }: SurveyedFile): Promise<readonly Pin[] | FsError> {

@@ -19,14 +19,15 @@ import { SM_SIZE } from "../../../format/constants.ts";
 import { EAGAIN, EBUSY, EEXIST, ENOENT, ENOSPC, ESTALE } from "../../../format/errno.ts";
 import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { Range, Volume } from "../../../fs/live/volume.ts";
-import type { Agent } from "../../agent.ts";
-import { isOutdated } from "../../base/env.ts";
+import { type Agent, renewedAgent } from "../../agent.ts";
 import { timeText } from "../../base/policy/times.ts";
 import {
   type Outcome,
   outcome,
+  survey,
   type SurveyedFile,
   type TellOutcome,
+  unreadableOutcome,
 } from "../../stored/copies/survey.ts";
 import { endOf } from "../../stored/pack/sparse_map.ts";
 import { REPAIR_ADVICE } from "../../stored/state/damage.ts";
@@ -36,7 +37,14 @@ import { FOREVER, HELD, RELEASABLE } from "../../stored/state/queues.ts";
 import { knownHolds } from "../../stored/state/requests.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { blocksOf, without } from "../read/compare.ts";
-import { canBeWritten, headOf, type Obstacle, ReleaseCheck, spaceOf } from "./obstacle.ts";
+import {
+  canBeWritten,
+  headOf,
+  type Obstacle,
+  type Purpose,
+  ReleaseCheck,
+  spaceOf,
+} from "./obstacle.ts";
 import { STAGED } from "./rereads.ts";
 
 /** A group of files ends once this much of their data must be read from their copies. */
@@ -128,26 +136,41 @@ export function releaseForSpace(
 
 /**
  * Works through `files` in groups. Reading their copies can take hours, so each group's space is
- * freed before the next group is read, and the next group gets a new check.
+ * freed before the next group is read, and all files are examined anew after each reading.
  */
 async function checkAndRelease(
-  first: ReleaseCheck,
+  check: ReleaseCheck,
   files: readonly SurveyedFile[],
   tell: TellOutcome,
   { enough, dryRun }: { enough: number; dryRun: boolean },
 ): Promise<number> {
-  const { agent, purpose } = first, rest = files.toReversed();
-  let freed = 0;
-  for (let check = first; rest.length > 0 && freed < enough;) {
-    const { group, unread } = await takeGroup(check, rest, tell, enough - freed);
-    if (!dryRun) await (await check.rereads()).read(unread);
+  let freed = 0, rest = files.toReversed();
+  while (rest.length > 0 && freed < enough) {
+    let { group, unread } = await takeGroup(check, rest, tell, enough - freed);
+    if (!dryRun && unread.length > 0) {
+      await (await check.rereads()).read(unread);
+      const agent = renewedAgent(check.agent), { purpose } = check;
+      group = await surveyAgain(agent, group, purpose, tell);
+      rest = await surveyAgain(agent, rest, purpose, tell);
+      check = new ReleaseCheck(agent, [...group, ...rest], purpose, check.readResults);
+    }
     freed += await releaseGroup(check, group, tell, dryRun);
-    if (unread.length === 0) continue;
-    // The files were surveyed under rules that are no longer in force.
-    if (purpose === "automatic" && isOutdated(agent)) break;
-    check = new ReleaseCheck(agent, [...rest], purpose);
   }
   return freed;
+}
+
+/** Returns the files as they are now, in the same order. Reports those that cannot be read. */
+async function surveyAgain(
+  agent: Agent,
+  before: readonly SurveyedFile[],
+  purpose: Purpose,
+  tell: TellOutcome,
+): Promise<SurveyedFile[]> {
+  const { files, unreadable } = await survey(agent, before.map(({ info }) => info));
+  for (const inode of unreadable) tell(unreadableOutcome(inode));
+  const now = new Map(files.map((file) => [file.info.ino, file]));
+  const found = before.flatMap(({ info }) => now.get(info.ino) ?? []);
+  return purpose === "forced" ? found.map(withoutHead) : found;
 }
 
 /**

@@ -26,6 +26,7 @@ import { isForReleasing, ReleaseCheck, spaceOf } from "./obstacle.ts";
 import { unreadShared } from "./proofs.ts";
 import { GROUP_BYTES, releaseForSpace } from "./release.ts";
 import { FIRST_LARGE, isAmongSmall, lastUseAt, placeOf, SMALL_BYTES } from "./release_places.ts";
+import { writersRoom } from "./watermarks.ts";
 
 /**
  * The number of queued files whose inodes are read in one call. Reading continues until the files
@@ -43,10 +44,12 @@ export const GRACE_MS = 60_000;
  */
 const MUCH_OLDER_MS = 30 * DAY_MS;
 /**
- * One call of `releaseOldest` moves at most this many small files out of the range of the large
- * ones. Moving frees nothing, and after a recall of a whole tree there can be millions.
+ * Moving small files out of the range of the large ones frees nothing, and after a recall of a whole
+ * tree there can be millions. After so many, they are released instead while writers lack room.
  */
-const MOST_MOVED = 100_000;
+const PATIENT_MOVES = 100_000;
+/** `releaseSoon` passes over this many files that are slow to release, and then takes the oldest. */
+const MOST_SKIPPED = 128;
 
 const isSmall = (file: SurveyedFile): boolean => spaceOf(file) < SMALL_BYTES;
 
@@ -211,6 +214,11 @@ export const queuedForReleasing = (agent: Agent, until: number): AsyncIterable<P
     RELEASABLE.walk(agent.volume, part.until, startOf(part))
   );
 
+async function hasWritersRoom({ volume, policy }: Agent): Promise<boolean> {
+  const { total, free } = await volume.dataSpace();
+  return free > writersRoom(policy.release.above, total);
+}
+
 /**
  * Releases files that are queued up to the time `until`, until `bytes` are freed or no file is
  * left. Returns the bytes freed. Each batch uses the rules now in force, which may keep more files
@@ -224,7 +232,7 @@ export async function releaseOldest(
   isWanted?: (file: SurveyedFile, check: ReleaseCheck) => Promise<boolean>,
 ): Promise<number> {
   if (bytes <= 0) return 0;
-  let freed = 0, mayMove = MOST_MOVED;
+  let freed = 0, moves = 0, canMove = true;
   for (const part of partsOfQueue(first, until, await endOfOldSmall(first))) {
     for (let from = startOf(part), wasVain = false; freed < bytes && !isOver();) {
       const entries = await RELEASABLE.head(first.volume, part.until, from);
@@ -232,11 +240,13 @@ export async function releaseOldest(
       // If the last batch freed nothing, take all of `entries` at once, since each batch has to
       // query the targets.
       const wanted = wasVain ? Infinity : bytes - freed;
-      const movesSmall = part.movesSmall === true && mayMove > 0;
+      const movesSmall = part.movesSmall === true && canMove &&
+        (moves < PATIENT_MOVES || await hasWritersRoom(first));
       const tidied = await tidy(renewedAgent(first), entries, wanted, movesSmall);
       const { check, files, next, moved, isTidy } = tidied;
       // On a full metadata device no file can be moved, so release the small ones where they are.
-      mayMove = isTidy ? mayMove - moved : 0;
+      canMove &&= isTidy;
+      moves += moved;
       if (moved > 0 && !isTidy) continue;
       const areWanted = isWanted && await Promise.all(files.map((file) => isWanted(file, check)));
       const chosen = files.filter((_, i) => areWanted?.[i] ?? true);
@@ -255,16 +265,19 @@ export async function releaseOldest(
  * it must be read from its copies first (proofs.ts, rereads.ts), since that can take hours.
  */
 export async function releaseSoon(agent: Agent, bytes: number): Promise<void> {
-  let hasSkipped = false;
+  let hasSkipped = false, unread = 0;
   const isQuick = async (file: SurveyedFile, check: ReleaseCheck) => {
     const shared = unreadShared(file).reduce((sum, { length }) => sum + length, 0);
-    const isSlow = shared > agent.policy.chunkBytes ||
-      spaceOf(file) > Math.max(bytes, GROUP_BYTES) &&
-        await check.obstacleTo(file, "records") === null &&
-        (await (await check.rereads()).unreadPieces(file)).length > 0;
-    hasSkipped ||= isSlow;
-    return !isSlow;
+    const isUnread = spaceOf(file) > Math.max(bytes, GROUP_BYTES) &&
+      await check.obstacleTo(file, "records") === null &&
+      (await (await check.rereads()).unreadPieces(file)).length > 0;
+    if (isUnread) unread++;
+    // Do not prefer a freshly staged file to an unread one. Two readers would evict each other.
+    const isFresh = unread > 0 && RELEASABLE.timeOf(file.info) > agent.clock.now();
+    const isSkipped = shared > agent.policy.chunkBytes || isUnread || isFresh;
+    hasSkipped ||= isSkipped;
+    return !isSkipped;
   };
-  const freed = await releaseOldest(agent, bytes, FOREVER, undefined, isQuick);
+  const freed = await releaseOldest(agent, bytes, FOREVER, () => unread >= MOST_SKIPPED, isQuick);
   if (hasSkipped) await releaseOldest(agent, bytes - freed, FOREVER);
 }

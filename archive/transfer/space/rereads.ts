@@ -12,7 +12,7 @@
  */
 
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
-import type { InodeInfo, Range } from "../../../fs/live/volume.ts";
+import type { Range } from "../../../fs/live/volume.ts";
 import type { Agent } from "../../agent.ts";
 import { isColdFailure, rethrowIfFatal } from "../../base/errors.ts";
 import { inFlight } from "../../base/in_flight.ts";
@@ -34,14 +34,27 @@ import { type Doubt, doubtAbout, keyOf, unreadShared } from "./proofs.ts";
 const RUNS_AT_ONCE = 4;
 
 /**
- * The attribute with the time at which a wholly offline file began to be staged. All data that is
- * online now was read from a copy, or written, after that time.
+ * The attribute `TIME HEAD`: a staging began at that time, when only the file's first `HEAD` bytes
+ * were online. All other data that is online now was read from a copy, or written, after that time.
  */
 export const STAGED = `${LOCAL_PREFIX}staged`;
 
-/** Returns the attributes to set on a file whose staging begins at `now`. */
-export const stagingNote = ({ onlineBlocks }: InodeInfo, now: number): [string, string][] =>
-  onlineBlocks === 0 ? [[STAGED, `${Math.floor(now)}`]] : [];
+/** Returns the attributes for a staging that begins at `now`, while only `head` bytes are online. */
+export const stagingNote = (now: number, head = 0): [string, string][] => [
+  [STAGED, `${Math.floor(now)} ${head}`],
+];
+
+/** Returns the time since which all that a release would free was staged, or NaN if unknown. */
+function stagedSince({ info, rule }: SurveyedFile): number {
+  const [time, head] = (info.xattrs.get(STAGED) ?? "").split(" ").map(Number);
+  return head <= blocksOf({ offset: 0, bytes: rule!.keepOnline ?? 0 }).length ? time : NaN;
+}
+
+/** The outcomes of reading, by `resultKey`. Null means that the data is good. */
+export type ReadResults = Map<string, Doubt | null>;
+
+const resultKey = ({ info: { ino, dataSeq, dataVersion }, rule }: SurveyedFile): string =>
+  `${ino} ${dataSeq} ${dataVersion} ${rule!.copies}`;
 
 /** A piece of `file` to read. `online` is null if all of the file is online. */
 interface Wanted {
@@ -80,19 +93,20 @@ async function onlineChunks(copy: CopyLocation, piece: Piece, online: readonly R
 }
 
 /**
- * The records must show every copy that a file's rule asks for as verified. Results are cached for
- * each file, so create a new instance for each batch.
+ * The records must show every copy that a file's rule asks for as verified.
  */
 export class Rereads {
-  readonly #doubts = new Map<SurveyedFile, Doubt | null>();
-
-  constructor(private readonly agent: Agent, private readonly copies: Copies) {}
+  constructor(
+    private readonly agent: Agent,
+    private readonly copies: Copies,
+    private readonly results: ReadResults,
+  ) {}
 
   /** Returns the pieces of the file that have no recently read copy, and one that can be read. */
   async unreadPieces(file: SurveyedFile): Promise<Piece[]> {
-    const { agent, copies } = this, { info, stamp, rule } = file, now = agent.clock.now();
+    const { agent, copies } = this, { stamp, rule } = file, now = agent.clock.now();
     const isWithin = (ms: number, at: number) => at > now - ms && at <= now + SKEW_MS;
-    if (isWithin(DAY_MS, Number(info.xattrs.get(STAGED)))) return [];
+    if (isWithin(DAY_MS, stagedSince(file))) return [];
     const names = rule!.copies, pauseMs = names.length > 1 ? agent.policy.verify.everyMs : 0;
     const wasRead = (record: PackRecord | null) =>
       names.some((name) =>
@@ -106,15 +120,15 @@ export class Rereads {
   }
 
   async doubtAbout(file: SurveyedFile): Promise<Doubt | null> {
-    if (!this.#doubts.has(file)) await this.read([file]);
-    return this.#doubts.get(file)!;
+    if (!this.results.has(resultKey(file))) await this.read([file]);
+    return this.results.get(resultKey(file))!;
   }
 
   /** Reads what these files need, and marks the damaged copies as bad. */
   async read(files: readonly SurveyedFile[]): Promise<void> {
     const { agent, agent: { progress } } = this, wanted: Wanted[] = [];
     for (const file of files) {
-      this.#doubts.set(file, null);
+      this.results.set(resultKey(file), null);
       const pieces = await this.unreadPieces(file);
       if (pieces.length > 0) wanted.push(...await this.#onlineAmong(file, pieces));
     }
@@ -146,7 +160,8 @@ export class Rereads {
 
   /** Reads a run from the first copy that needs no thaw. A failure holds up only unread files. */
   async #readRun(all: readonly Wanted[]): Promise<void> {
-    const { agent, copies } = this, run = all.filter(({ file }) => !this.#doubts.get(file));
+    const { agent, copies } = this,
+      run = all.filter(({ file }) => !this.results.get(resultKey(file)));
     if (run.length === 0) return;
     const record = (await copies.records.get(run[0].piece.pack))!;
     for (const name of atHandFor(agent, run[0].file)) {
@@ -156,7 +171,7 @@ export class Rereads {
       if (run.length === 0) return;
       if (doubt === null) continue;
       agent.progress.noteFailedCheck(run[0].file.info.ino, name, keyOf(run[0].piece));
-      return run.forEach(({ file }) => this.#doubts.set(file, doubt));
+      return run.forEach(({ file }) => this.results.set(resultKey(file), doubt));
     }
   }
 

@@ -113,7 +113,7 @@ export async function stageRun(
   const changes = Array.from(checked, ([file, data]): InodeChange => ({
     ino: file.info.ino,
     stage: { dataVersion: file.info.dataVersion, data },
-    set: [...attributesOf(file), ...stagingNote(file.info, began), entry],
+    set: [...attributesOf(file), ...stagingNote(began), entry],
     remove: RELEASABLE.entriesOf(file.info).filter((name) => name !== entry[0]),
   }));
   const failures = isLone ? [await agent.change(changes[0])] : await agent.changeRun(changes);

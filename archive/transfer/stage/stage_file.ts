@@ -41,6 +41,7 @@ import { copyFirst, stageImported } from "./stage_imported.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
 import { inTapeOrder, rotated } from "../read/tape_order.ts";
 import { thawFile } from "../read/thaw.ts";
+import { headOf } from "../space/obstacle.ts";
 import { stagingNote } from "../space/rereads.ts";
 import { GRACE_MS } from "../space/release_queue.ts";
 import type { Fetched } from "../read/piece.ts";
@@ -145,8 +146,8 @@ class StageTask {
   readonly #fetcher: Fetcher;
   /** The attribute names of the file's entries in the queue for releasing. */
   #entries: readonly string[];
-  /** The attributes that the first call of `#enqueue` sets too. */
-  readonly #note: [string, string][];
+  /** The attributes that the next call of `#enqueue` sets too. */
+  #note: [string, string][] = [];
   /** True if data was staged since `#enqueue` last ran. */
   #hasStaged = false;
 
@@ -163,7 +164,6 @@ class StageTask {
   ) {
     this.#fetcher = fetcherOf(copies, file, options.scheduleRead);
     this.#entries = RELEASABLE.entriesOf(current);
-    this.#note = stagingNote(current, agent.clock.now());
   }
 
   readonly #count: OnStaged = (bytes) => {
@@ -222,6 +222,10 @@ class StageTask {
         rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted))),
       );
     await using open = await agent.volume.open(info.ino);
+    const head = current.onlineBlocks === 0 ? { offset: 0, length: 0 } : headOf(file);
+    const hasOnlyHead = current.onlineBlocks * SM_SIZE === head.length &&
+      (head.length === 0 || (await open.offlineRanges(head)).length === 0);
+    if (hasOnlyHead) this.#note = stagingNote(agent.clock.now(), head.length);
     const writer = new StageWriter(agent, open, info, this.#fetcher, this.#count);
     const demand = { range: range ?? { offset: 0, length: end }, wanted, onStaged: this.#onStaged };
     for (const piece of inOrder) {

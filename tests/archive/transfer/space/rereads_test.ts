@@ -2,9 +2,13 @@
 
 import assert from "node:assert/strict";
 import { DAY_MS } from "../../../../archive/base/policy/units.ts";
+import { Copies } from "../../../../archive/stored/copies/copies.ts";
+import { verifyCopy } from "../../../../archive/stored/copies/copy_checks.ts";
 import { packKey } from "../../../../archive/stored/pack/manifest.ts";
+import { pin } from "../../../../archive/service/requests/pins.ts";
 import { Rig } from "../../agent/rig.ts";
 import { BLOCK, onlineBlocks } from "../../model/disk.ts";
+import { rule } from "../../model/site.ts";
 
 type File = ReturnType<Rig["file"]>;
 
@@ -124,4 +128,34 @@ Deno.test("of a partly online file, exactly the online chunks are read", async (
     await rig.release();
     assert.equal(online() === 0, isReleased);
   }
+});
+
+Deno.test("what is found or pinned while a release reads other copies still holds it up", async () => {
+  const rig = await Rig.make(), [old, pinned] = [rig.file("old"), rig.file("pinned")];
+  await rig.copy();
+  rig.now += 2 * DAY_MS;
+  const recent = rig.file("recent");
+  await rig.copy();
+  rig.before(/a: read packs/, async () => {
+    rot(rig, "a", recent);
+    const archive = await rig.archive(), copies = await Copies.of(archive);
+    const record = await copies.records.get(recent.stamp()!.pieces[0].pack);
+    await verifyCopy(copies, record!, copies.locationsOn(["a"], record)[0]);
+    await pin(archive, [pinned.ino], { until: null, dryRun: false }, () => {});
+  });
+  await rig.release();
+  assert.deepEqual([old, pinned, recent].map((file) => file.isOffline()), [true, false, false]);
+});
+
+Deno.test("staging counts for a file whose head stays online, but not for that head", async () => {
+  const rules = [{ ...rule("", ["a"]), keepOnline: 2 * BLOCK }];
+  const rig = await Rig.make(["a"], { chunkBytes: 2 * BLOCK, rules });
+  const file = rig.file("f", 50 * BLOCK);
+  await rig.release({ wait: true });
+  rig.now += 10 * DAY_MS;
+  rot(rig, "a", file);
+  await rig.stage();
+  assert.deepEqual(await readsOf(rig, rig.release), []);
+  assert.match(await rig.release({ force: true }), /f later/);
+  assert.equal(onlineBlocks(rig.disk.get(file.ino)), 2);
 });
