@@ -107,7 +107,11 @@ async function assertImportsEnd(site: GoldenSite): Promise<void> {
     bucket: ["unfinished", 3],
   });
   await using _sources = await StoredSources.of(site.dir);
-  await site.archive("import", ...IMPORTS.bucket, `${old}/bucket`);
+  const resume = () => site.archive("import", ...IMPORTS.bucket, `${old}/bucket`);
+  // The old version has left the files of a private bucket open to all. The changelog has the step.
+  await assert.rejects(resume, /lets in more people.*close it/);
+  await Deno.chmod(`${old}/bucket`, 0o700);
+  await resume();
   await site.archive("copy", "-r", old);
   await site.archive("stage", "-r", old);
   const source = await listTree(`${SOURCES}/tree`);
