@@ -210,14 +210,16 @@ export class Directories {
     const barrier = await exposureIn(volume, info, source, above?.destination);
     if (barrier === null) return;
     if (!isInUse) throw new FsError(EINVAL, exposureText(barrier, "imported"));
-    // It is too late to refuse, so close the directory, as tar would now.
-    const { uid, gid } = source.at(-1)!;
-    if (context.stagingDir !== null) {
-      await volume.setFields(info.ino, { mode: 0o700, owner: { uid, gid } });
-    }
     const what = `only after its files does the stream say that it is private (${
       rightsText(barrier)
     })`;
+    if (info.ino === ROOT_INO) {
+      const cure = "remove them, and import into a new directory";
+      throw new FsError(EINVAL, `${what}: others can read those that were imported: ${cure}`);
+    }
+    // It is too late to refuse, so close the directory. It keeps its owner, since it can hold other
+    // people's files.
+    if (context.stagingDir !== null) await volume.setFields(info.ino, { mode: info.mode & 0o7700 });
     context.problem(path, `${what}: others could read them meanwhile, and now only its owner can`);
   }
 

@@ -43,6 +43,21 @@ test("a pipe that describes an existing directory too late closes it", async (ri
   assert.deepEqual([rig.disk.tree().has("in/d/f"), modeOf(rig, "in/d")], [true, 0o700]);
 });
 
+test("a pipe gives no existing directory away, and leaves the volume's root alone", async (rig) => {
+  const fieldsOf = (ino: number) => {
+    const { mode, uid, gid } = rig.disk.get(ino);
+    return [mode & 0o7777, uid, gid];
+  };
+  existing(rig, 0o2750, 0, 9);
+  assert.match(`${await rig.import(await rig.pipe("late.tgz"))}`, /^in\/d: only after its files/);
+  assert.deepEqual(fieldsOf(rig.ino("in/d")), [0o2700, 0, 9]);
+
+  rig.sh("tar czf root.tgz -C src/d --no-recursion ./f .");
+  const before = fieldsOf(1), problems = await rig.import(await rig.pipe("root.tgz"), { to: "" });
+  assert.match(`${problems}`, /^: only after its files/);
+  assert.deepEqual(fieldsOf(1), before);
+});
+
 test("nobody passes a directory before its stream has described it", async (rig) => {
   const step = rig.step.bind(rig);
   let looks = 0;
