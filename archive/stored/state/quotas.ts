@@ -6,9 +6,9 @@
  * stands for no quota.
  */
 
+import { QUOTA_TOTALS } from "../../../format/archive_names.ts";
 import { EINVAL, ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { type Archive, ensureRecordFile, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeOne, ensure, unlessRetained } from "./inodes.ts";
 
@@ -33,6 +33,8 @@ export interface Quota extends QuotaAccount {
 }
 
 export const QUOTAS_NAME = "quotas";
+/** The name prefix of the attributes that hold a quota's usage. */
+export const TOTAL_PREFIX = `scoutfs.hide.totl.archive.${QUOTA_TOTALS}.`;
 const NAME = /^(user|group|project)\.(\d+)$/;
 const limitName = (measure: Measure): string => `${PREFIX}quota.${measure}`;
 
@@ -50,22 +52,28 @@ export function quotaOf(
 }
 
 /**
- * Returns all quotas, or null if no quota was ever set. With `retains`, it puts the files that lack
- * retention under it.
+ * Returns all quotas, or null if no quota was ever set. With `repairs`, it puts the files that lack
+ * retention under it, and removes the totals of lifted quotas, which the filesystem would take for
+ * quotas.
  */
 export async function readQuotas(
   { volume, home }: Archive,
-  { retains = false } = {},
+  { repairs = false } = {},
 ): Promise<Quota[] | null> {
   const folder = await volume.lookup({ parent: home.ino, name: QUOTAS_NAME }), quotas: Quota[] = [];
   if (folder === null) return null;
   for await (const entries of volume.list(folder)) {
     for (const [i, info] of (await volume.describe(entries.map(({ ino }) => ino))).entries()) {
       if (info instanceof FsError && info.errno !== ENOENT) throw info;
-      const quota = info instanceof FsError ? null : quotaOf(entries[i].name, info);
-      if (quota === null) continue;
+      if (info instanceof FsError) continue;
+      const quota = quotaOf(entries[i].name, info);
+      if (quota === null) {
+        const remove = [...info.xattrs.keys()].filter((name) => name.startsWith(TOTAL_PREFIX));
+        if (repairs && remove.length > 0) await changeOne(volume, { ino: info.ino, remove });
+        continue;
+      }
       quotas.push(quota);
-      if (retains && !(info as InodeInfo).retention) {
+      if (repairs && !info.retention) {
         await volume.setFields(quota.ino, { retention: true }).catch(
           unlessRetained(volume, quota.ino),
         );

@@ -39,6 +39,7 @@ import {
   type QuotaAccount,
   type QuotaLimits,
   readQuotas,
+  TOTAL_PREFIX,
 } from "../../stored/state/quotas.ts";
 
 const HIGHEST_PRIORITY = 255;
@@ -118,9 +119,7 @@ export async function quotaStates(
 
 function totalsChange({ ino, xattrs }: Quota, { state, charged }: QuotaCount): InodeChange[] {
   const set = MEASURES.map((measure) => {
-    const name = `scoutfs.hide.totl.archive.${QUOTA_TOTALS}.${
-      numberOf(state, measure)
-    }.${state.id}`;
+    const name = `${TOTAL_PREFIX}${numberOf(state, measure)}.${state.id}`;
     return [name, `${charged[measure]}`] as const;
   }).filter(([name, value]) => xattrs.get(name) !== value);
   return set.length === 0 ? [] : [{ ino, set }];
@@ -131,7 +130,7 @@ function totalsChange({ ino, xattrs }: Quota, { state, charged }: QuotaCount): I
  * create are left alone.
  */
 export async function enforceQuotas(archive: Archive): Promise<QuotaState[]> {
-  const { volume, monitor } = archive, quotas = await readQuotas(archive, { retains: true });
+  const { volume, monitor } = archive, quotas = await readQuotas(archive, { repairs: true });
   if (quotas === null) return [];
   const { counts } = await countsOf(archive, quotas), states = counts.map(({ state }) => state);
   await changeAll(volume, quotas.flatMap((quota, i) => totalsChange(quota, counts[i])));

@@ -98,6 +98,9 @@ adminTest(
   has "$(archive quota set --project 5 --bytes 2M)" '2.86 MiB .* 5 .*full: no writing'
   refused 'quota exceeded' as_user mv $MNT/own/late $MNT/lab
   as_user mv $MNT/lab/big $MNT/lab/d
+  archive quota set --project 5 --bytes none
+  sleep 5 # The mount remembers so long that a project has a quota.
+  as_user ln $MNT/own/twin $MNT/lab/twin
   down; scoutfs fsck -n $META $DATA
 `,
 );
