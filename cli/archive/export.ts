@@ -129,9 +129,11 @@ export async function exportTo(
     from,
     thaw,
     checksums: sums?.write,
-    above: options.to === undefined ? undefined : {
+    above: {
       source: await lineAboveVolume(config.mount),
-      destination: await lineAbove(realPathOfNew(resolve(options.to))),
+      destination: options.to === undefined
+        ? []
+        : await lineAbove(realPathOfNew(resolve(options.to))),
     },
     to: dryRun ? null : tar?.write ?? options.to!,
   };

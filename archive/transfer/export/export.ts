@@ -24,7 +24,7 @@ export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "tha
   readonly paths: readonly string[];
   /** A directory, or the sink for a tar stream. Null in a dry run. */
   readonly to: string | ExportSink | null;
-  /** The source is the volume's mount point, and the destination is the directory `to`. */
+  /** The source is the volume's mount point, and the destination is `to`, if that is a directory. */
   readonly above?: Surroundings | undefined;
   /** Receives a list of checksums for `sha256sum -c`. */
   readonly checksums?: ExportSink | undefined;
@@ -101,7 +101,7 @@ export async function exportPaths(
   try {
     if (destination !== null) await new TreeWriter(job, destination, request.above).run();
     else if (typeof to === "function") {
-      using writer = new TarWriter(job, to);
+      using writer = new TarWriter(job, to, request.above?.source);
       await writer.run();
     } else await list(job);
     await checksums?.flush();

@@ -7,6 +7,7 @@
  * - No byte of a piece is written before the whole piece has matched its checksum.
  * - If a file fails after its header was written, the stream gets no end marker, so that every tar
  *   reports an error.
+ * - The topmost members let in nobody whom the volume's root or a directory above it kept out.
  */
 
 import { createHash, type Hash } from "node:crypto";
@@ -16,6 +17,7 @@ import { FsError } from "../../../fs/io/errors.ts";
 import type { Range } from "../../../fs/live/volume.ts";
 import type { Spool, SpoolFile } from "../../base/env.ts";
 import { unreadable } from "../../base/first_readable.ts";
+import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { endOf } from "../../stored/pack/sparse_map.ts";
 import {
   headerOf,
@@ -24,9 +26,12 @@ import {
   type TarMember,
   TYPE_DIRECTORY,
 } from "../../stored/pack/tar.ts";
+import { parentOf } from "../history/paths.ts";
 import { placerOf } from "../read/piece.ts";
 import type { PlannedFile } from "../restore_plan/plan.ts";
+import { isOpenToAll, type Line, narrowed } from "../../stored/state/exposure.ts";
 import { isFile } from "../../stored/state/inodes.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import { type ExportContext, filesOf, knownChecksum } from "./context.ts";
 import { isSmall, RUN_BYTES, runsOf, type ScheduledRead } from "./schedule.ts";
 import { BufferedSink, type ExportSink } from "./streams.ts";
@@ -101,8 +106,15 @@ export class TarWriter implements Disposable {
   readonly #map: PendingBytes;
   /** The checked data of a run of small files. */
   readonly #run = new Uint8Array(RUN_BYTES);
+  /** The volume's root and the directories above it, without those that are open to all. */
+  readonly #barriers: Line;
+  /** Whether the stream has a member for the root, which then protects all the others. */
+  readonly #hasRoot: boolean;
 
-  constructor(private readonly context: ExportContext, sink: ExportSink) {
+  /** `above` is the line of the directory that holds the volume's mount point. */
+  constructor(private readonly context: ExportContext, sink: ExportSink, above: Line = []) {
+    this.#barriers = [...above, ...context.plan.rootLine].filter((dir) => !isOpenToAll(dir));
+    this.#hasRoot = Boolean(context.plan.itemAt(""));
     this.#out = new BufferedSink(sink);
     this.#data = new PendingBytes(context.env.spool);
     this.#map = new PendingBytes(context.env.spool);
@@ -112,9 +124,11 @@ export class TarWriter implements Disposable {
     const { context } = this, { plan, schedule, outcomes } = context;
     for (const { path, item } of plan.directories("parents first")) {
       await context.pause();
-      for (const member of item ? earlyMembersOf(path, item.record) : []) {
-        await this.#out.write(headerOf(member));
-      }
+      if (item !== null) {
+        for (const member of earlyMembersOf(path, this.#guarded([path], item.record))) {
+          await this.#out.write(headerOf(member));
+        }
+      } else if (path !== "") await this.#addUnknownDirectory(path);
     }
     for (const file of filesOf(context)) {
       await context.pause();
@@ -134,24 +148,42 @@ export class TarWriter implements Disposable {
     }
     for (const { path, item } of plan.directories("children first")) {
       await context.pause();
-      if (item !== null) await this.#out.write(headerOf(memberOf(path, item.record)));
-      else if (path !== "") await this.#addUnknownDirectory(path);
+      if (item !== null) await this.#out.write(headerOf(this.#memberOf([path], item.record)));
+      else if (path !== "") {
+        outcomes.common("note", path, "its owner is not known: it stays private");
+        await this.#addUnknownDirectory(path);
+      }
       if (path !== "") outcomes.exportedDirectory();
     }
     await this.#out.write(ZEROS.subarray(0, 2 * TAR_BLOCK));
     await this.#out.flush();
   }
 
+  /** Narrows the record of an inode if no directory of the stream protects one of its names. */
+  #guarded(paths: readonly string[], record: InodeRecord): InodeRecord {
+    if (this.#barriers.length === 0 || record.target !== undefined) return record;
+    const isTopmost = paths.some((path) => (this.#hasRoot ? path : parentOf(path)) === "");
+    return isTopmost ? narrowed(record, [...this.#barriers, rightsOf(record)], []) : record;
+  }
+
+  /** Returns the member for the first of an inode's names, and reports if it is narrowed. */
+  #memberOf(paths: readonly string[], record: InodeRecord): TarMember {
+    const own = this.#guarded(paths, record);
+    if (own !== record) {
+      const why = "the volume's root or a directory above it kept it private";
+      this.context.outcomes.common("note", paths[0], `${why}, so it is closed too`);
+    }
+    return memberOf(paths[0], own);
+  }
+
   #addUnknownDirectory(path: string): Promise<void> {
-    const { outcomes, env: { clock } } = this.context;
-    const mtime = { sec: Math.floor(clock.now() / 1000), nsec: 0 };
-    outcomes.common("note", path, "its owner is not known: it stays private");
+    const mtime = { sec: Math.floor(this.context.env.clock.now() / 1000), nsec: 0 };
     const fields = { type: TYPE_DIRECTORY, mode: 0o700, uid: 0, gid: 0, mtime, size: 0 };
     return this.#out.write(headerOf({ path: `${path}/`, ...fields }));
   }
 
   async #addWithoutData(file: PlannedFile): Promise<void> {
-    const { item: { record }, paths: [path] } = file, member = memberOf(path, record);
+    const { item: { record }, paths: [path] } = file, member = this.#memberOf(file.paths, record);
     if ((record.mode & S_IFMT) === S_IFSOCK) {
       return this.context.outcomes.common("note", path, "tar has no sockets: it is left out");
     }
@@ -164,7 +196,7 @@ export class TarWriter implements Disposable {
     const fail = ({ whole }: ScheduledRead, e: unknown) => outcomes.failed(whole!, unreadable(e));
     let at = 0;
     for (const { whole, piece } of await reader.readRun(run, this.#run, fail)) {
-      const { item: { record }, paths: [path] } = whole!, member = memberOf(path, record);
+      const { item: { record }, paths } = whole!, member = this.#memberOf(paths, record);
       await this.#out.write(headerOf({ ...member, size: piece.length }));
       await this.#out.write(this.#run.subarray(at, at += piece.length));
       await this.#pad();
@@ -176,7 +208,7 @@ export class TarWriter implements Disposable {
   /** `reads` has one entry for each of the file's pieces. */
   async #addFile(file: PlannedFile, reads: readonly ScheduledRead[]): Promise<void> {
     const { checksums, outcomes, pause } = this.context, { item: { record }, paths: [path] } = file;
-    const member = memberOf(path, record), known = knownChecksum(file);
+    const member = this.#memberOf(file.paths, record), known = knownChecksum(file);
     const hash = checksums !== null && known === null ? new FileHash(pause) : null;
     const isSparse = reads.some(({ piece }) => piece.map !== undefined);
     let ranges: readonly Range[], mapHead: Uint8Array = NOTHING;

@@ -104,3 +104,32 @@ exportTest("tar learns that a directory is private before it gets its files", as
   assert.deepEqual(await place.export(s.env(), "tar"), []);
   assert.match(place.sh("tar tvf out.tar"), /^drwx------ .* d\/\n/);
 });
+
+exportTest("the top of a tar stream is closed like the root and its ancestors", async (place) => {
+  const closed = { source: [{ mode: 0o750, uid: 0, gid: 0, acl: "" }], destination: [] };
+  const modes = async (s: Scene, paths: string[], above?: typeof closed) => {
+    place.sh("rm -rf out out.tar");
+    assert.deepEqual(await place.export(s.env(), "tar", { paths, above }), []);
+    return [
+      ...new Set(place.sh("tar tvf out.tar | awk '{print $1, $NF}' | sort").trim().split("\n")),
+    ];
+  };
+  for (const above of [undefined, closed]) {
+    const s = await archived(above ? {} : { "": 0o750 });
+    s.put("top", "x");
+    await s.run();
+    assert.deepEqual(
+      new Set(await modes(s, ["open", "top"], above)),
+      new Set(["drwxr-x--- open/", "-rw-r--r-- open/f", "-rw-r----- top"]),
+    );
+    const all = await modes(s, [], above);
+    assert.deepEqual(all.filter((line) => line.includes("--- ")), ["drwxr-x--- ./"]);
+  }
+});
+
+exportTest("tar closes a directory of unknown owner before it gets its files", async (place) => {
+  const s = await archived({});
+  s.drop("catalog/");
+  assert.deepEqual(await place.export(s.env(), "tar"), ["damage null"]);
+  assert.match(place.sh("tar tvf out.tar"), /^(drwx------ .*\n){3}-/);
+});
