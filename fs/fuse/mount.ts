@@ -13,6 +13,7 @@ import { O_PATH } from "../../format/linux.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { mountFlags, securityOptions } from "../engine/generic_options.ts";
 import { FsError } from "../io/errors.ts";
+import { type BlockingCalls, SYS } from "../sys/blocking_calls.ts";
 import { runtimeDir } from "../sys/host_dirs.ts";
 import {
   closeFd,
@@ -40,13 +41,12 @@ import { readLimitOptions } from "./init.ts";
 import { openLibfuse, sessionMount } from "./libfuse.ts";
 
 const { symbols: calls } = Deno.dlopen("libc.so.6", {
-  umount2: { parameters: ["buffer", "i32"], result: "i32" },
   mkdtemp: { parameters: ["buffer"], result: "pointer" },
   rmdir: { parameters: ["buffer"], result: "i32" },
 });
 
 const MS_RDONLY = 1, MS_LAZYTIME = 1 << 25;
-const MNT_DETACH = 2;
+const MNT_DETACH = 2, AT_FDCWD = -100;
 
 export interface MountRequest {
   mountpoint: string;
@@ -229,17 +229,18 @@ export function kernelMount(request: MountRequest): KernelMount {
 export interface DetachedMount {
   /** The nonblocking descriptor on which requests are read and answered. */
   readonly fd: number;
-  /** A descriptor of the root directory. Closing it sends no request. */
-  readonly root: number;
-  /** Resolves when the mount point is gone. Serve `fd` meanwhile. */
-  readonly detached: Promise<void>;
+  /**
+   * Resolves with a descriptor of the root directory when the mount point is gone. Serve `fd`
+   * meanwhile. Closing the descriptor sends no request.
+   */
+  readonly detached: Promise<number>;
 }
 
 /**
  * Mounts the filesystem of sync_relay.ts, and takes its mount point away again. It lasts while one of
  * its files is open. Throws FsError.
  */
-export function detachedMount(): DetachedMount {
+export function detachedMount(blocking: BlockingCalls): DetachedMount {
   const path = cString(`${runtimeDir()}/.sync-XXXXXX`);
   if (calls.mkdtemp(path) === null) throw sysError(runtimeDir());
   const mountpoint = textOfBytes(path.subarray(0, -1)), subtype = "scoutfs-sync";
@@ -251,17 +252,22 @@ export function detachedMount(): DetachedMount {
     calls.rmdir(path);
     throw e;
   }
-  const root = libc.open(path, O_PATH | O_CLOEXEC, 0);
-  const failure = root < 0 ? sysError(mountpoint) : null;
-  const detach = async (): Promise<void> => {
-    // A lazy unmount of a mount that is in use sends no request, so root needs no other process.
-    const isGone = calls.umount2(path, MNT_DETACH) === 0;
+  // Both calls run on another thread. If the host has audit rules, the kernel asks the filesystem
+  // for the xattrs of each path that it resolves, and only this thread can answer.
+  const detach = async (): Promise<number> => {
+    const root = await blocking.call(SYS.openat, [AT_FDCWD, path, O_PATH | O_CLOEXEC, 0]);
+    // A lazy unmount of a mount that is in use does not end it, so root needs no other process.
+    const isGone = await blocking.call(SYS.umount2, [path, MNT_DETACH]) === 0;
     const why = isGone ? null : await unmountPath(mountpoint, { lazy: true });
-    if (why !== null) throw new FsError(EIO, why);
+    if (why !== null) {
+      if (root >= 0) closeFd(root);
+      throw new FsError(EIO, why);
+    }
     calls.rmdir(path);
-    if (failure !== null) throw failure;
+    if (root < 0) throw new FsError(-root, `${mountpoint}: ${strerror(-root)}`);
+    return root;
   };
-  return { fd, root, detached: detach() };
+  return { fd, detached: detach() };
 }
 
 /** Mounts, and returns the connection's descriptor. Only root can add `rootFlags` to mount(2). */

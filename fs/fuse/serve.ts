@@ -105,7 +105,7 @@ export function serve(options: ServeOptions): Served {
     takeData: (req, bytes) => session.takeData(req, bytes),
     onWaiters: backgroundLimit(device, log),
   });
-  const relay = new SyncRelay({ reactor, commit: commitAll, log });
+  const relay = new SyncRelay({ reactor, calls, commit: commitAll, log });
   handlers[abi.INIT] = initHandler(options, kernel, async () => {
     if (options.blockDevice && kernel.syncfs) return;
     commitForSyncCommand(handlers, commitAll);

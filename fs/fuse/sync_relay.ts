@@ -23,6 +23,7 @@ import { Inode } from "../../format/items.ts";
 import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { sleep, waitAtMost } from "../io/env.ts";
 import { FsError } from "../io/errors.ts";
+import { type BlockingCalls, SYS } from "../sys/blocking_calls.ts";
 import { closeFd, cString, libc, O_CLOEXEC, sysError } from "../sys/libc.ts";
 import { PAGE_SIZE } from "../sys/memory.ts";
 import { startScript } from "../sys/programs.ts";
@@ -50,6 +51,7 @@ const CLOCK_MONOTONIC_COARSE = 6;
 
 export interface RelayParts {
   readonly reactor: SystemReactor;
+  readonly calls: BlockingCalls;
   /** Makes all changes so far durable. */
   readonly commit: () => Promise<void>;
   readonly log: (line: string) => void;
@@ -131,14 +133,16 @@ class DirtyFile {
 
   /** Mounts, and resolves when the inode is dirty. Call `close` even if this throws. */
   async open(): Promise<void> {
-    const { reactor, log } = this.parts, ends = new Int32Array(2);
+    const { reactor, calls, log } = this.parts, ends = new Int32Array(2);
+    // Have a thread ready, so that the mount point exists only for a moment.
+    await calls.call(SYS.gettid, []);
     if (libc.pipe2(new Uint8Array(ends.buffer), O_CLOEXEC) !== 0) throw sysError("pipe");
     const [input, output] = ends;
     let endShell = (): void => {};
     this.#shellInput = output;
     // The shell can end only after the connection has, since it waits for a SETATTR as it exits.
     this.#cleanups.push(() => closeFd(input), () => closeFd(output), () => endShell());
-    const { fd, root, detached } = detachedMount();
+    const { fd, detached } = detachedMount(calls);
     const session = new FuseSession(reactor, fd, {
       handlers: this.#handlers(),
       onInterrupt: () => {},
@@ -149,8 +153,10 @@ class DirtyFile {
       },
     });
     this.#cleanups.push(() => closeFd(fd), () => session.close());
+    const root = await detached;
     try {
-      await detached;
+      // If the session has ended meanwhile, `input` is closed.
+      if (this.#cleanups.length === 0) throw new FsError(EIO, "the relay's connection was aborted");
       endShell = startScript(SCRIPT, input, root);
     } finally {
       closeFd(root);

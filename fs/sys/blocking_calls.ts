@@ -15,8 +15,26 @@ import type { SystemReactor } from "./reactor.ts";
 
 /** Numbers of system calls. */
 export const SYS = Deno.build.arch === "aarch64"
-  ? { read: 63, write: 64, writev: 66, gettid: 178, process_vm_readv: 270, process_vm_writev: 271 }
-  : { read: 0, write: 1, writev: 20, gettid: 186, process_vm_readv: 310, process_vm_writev: 311 };
+  ? {
+    read: 63,
+    write: 64,
+    writev: 66,
+    openat: 56,
+    umount2: 39,
+    gettid: 178,
+    process_vm_readv: 270,
+    process_vm_writev: 271,
+  }
+  : {
+    read: 0,
+    write: 1,
+    writev: 20,
+    openat: 257,
+    umount2: 166,
+    gettid: 186,
+    process_vm_readv: 310,
+    process_vm_writev: 311,
+  };
 
 /** A thread counts as blocked once its call has run for this long. */
 const BLOCKED_MS = 10;

@@ -88,3 +88,21 @@ adminTest(
       : "fails 1 'sync does not wait for it \\(Linux 6.18 or newer\\); ' up"
   }`,
 );
+
+/** Turns auditing on, with a rule for one unused call. The kernel then notes every path's xattrs. */
+const AUDIT = `
+import socket, struct
+link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 9)
+def ask(kind, body):
+    link.send(struct.pack("IHHII", 16 + len(body), kind, 5, 0, 0) + body)
+    assert struct.unpack_from("i", link.recv(4096), 16) == (0,)
+ask(1001, struct.pack("10I", 1, 1, *[0] * 8))
+ask(1011, struct.pack("260I", 4, 2, 0, *[0] * 5, 1 << 3, *[0] * 251))`;
+
+// Audit rules apply to the whole kernel, so this test comes last, and runs only in a guest.
+adminTest(
+  "a host with audit rules can mount, and sync commits",
+  `${WORDS} python3 -c '${AUDIT}'
+  up commit=3600; echo kept >mnt/f; sync; crash; up; is "$(cat mnt/f)" kept; down`,
+  { unless: Deno.env.has("SCOUTFS_IN_GUEST") ? null : "needs a guest of `deno task kernels`" },
+);
