@@ -297,7 +297,9 @@ export abstract class Fs {
    * mount's changes. `ino` only selects which failures of deferred writes are reported.
    */
   async sync(ino: number | null): Promise<void> {
-    await this.trans.sync();
+    // Do not join an empty commit, which may be waiting for a server.
+    if (this.trans.nothingToCommit) this.trans.checkAlive();
+    else await this.trans.sync();
     this.deferred.report(ino);
   }
 

@@ -472,3 +472,19 @@ Deno.test("SYNC_LOG_TREES makes an idle mount commit", async () => {
   assert.equal(m.fs.trans.commits, 1);
   await unmount(cluster, m);
 });
+
+Deno.test("while the server is silent, sync waits only if there are changes", async () => {
+  for (const hasChanges of [false, true]) {
+    const m = await mount(await LocalCluster.make()), { fs, link } = m;
+    if (hasChanges) await put(m, 1, new Uint8Array(10));
+    link.submit = () => {};
+    fs.trans.commit().catch(() => {});
+    await settle();
+    let returned = 0;
+    for (const ino of [null, INO]) fs.sync(ino).then(() => returned++, () => {});
+    await settle();
+    assert.equal(returned, hasChanges ? 0 : 2);
+    fs.abort();
+    await assert.rejects(fs.sync(null), { errno: ENOLINK });
+  }
+});
