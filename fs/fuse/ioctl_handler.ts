@@ -59,14 +59,15 @@ export function cacheAccess(context: ServeContext): Pick<IoctlRequest, "dropCach
     dropCached(bytes) {
       const drops = bytes.map(({ ino, from, to }) => {
         context.notifier.invalidateAttributes(ino);
-        return context.cache.flush(ino, from, to);
+        const restore = () => context.unused.restoreHoles(ino, from, to);
+        return context.cache.flush(ino, from, to)?.then(restore) ?? restore();
       });
       return drops.some((d) => d !== null) ? Promise.all(drops).then(() => {}) : undefined;
     },
   };
 }
 
-function unopenedInodes({ fs, cache, times, freshOffline }: ServeContext): UnopenedInodes {
+function unopenedInodes({ fs, cache, times, freshOffline, unused }: ServeContext): UnopenedInodes {
   return {
     addAccessTime: (ino, copy) => times.addUnstored(ino, copy),
     writeOut: (ino) => cache.writeOut(ino),
@@ -75,7 +76,7 @@ function unopenedInodes({ fs, cache, times, freshOffline }: ServeContext): Unope
       const expiry = freshOffline.begin(ino);
       if (cache.writerCount(ino) > 0) await expiry;
       try {
-        await cache.withoutPages(ino, release);
+        await cache.withoutPages(ino, () => unused.restoreHoles(ino)?.then(release) ?? release());
       } finally {
         await cache.drop(ino);
         // If the kernel forgot the inode during the release, discard its cache state now. The

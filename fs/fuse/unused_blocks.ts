@@ -1,7 +1,8 @@
 /**
  * Frees the blocks that were allocated for cached pages of holes (fs/ops/page_space.ts), if no
  * program has stored into those pages. A sparse file therefore stays sparse when it is read. The
- * handlers call this when a file is closed, when its lock is lost, and after each such allocation.
+ * handlers call this when a file is closed, when its lock is lost, after each such allocation, and
+ * before an ioctl that treats a hole differently from a block.
  *
  * Invariants:
  * - A block is freed only when no program can store into its page: the page has been dropped and
@@ -41,12 +42,28 @@ export class UnusedBlocks {
   async #dropUpTo(mark: number): Promise<void> {
     const { pageBlocks } = this.fs;
     for (const ino of [...pageBlocks.files.keys()]) {
-      const ranges = pageBlocks.runsUpTo(ino, mark)
-        .map(({ first, end }) => ({ from: first * SM_SIZE, to: end * SM_SIZE }));
+      const ranges = pageBlocks.runsUpTo(ino, mark).map(bytesOf);
       if (ranges.length === 0) continue;
       await this.cache.flushRanges(ino, ranges);
       await this.#freeInBackground(ino, mark);
     }
+  }
+
+  /**
+   * Turns the unused blocks from byte `from` up to `to` back into holes, after dropping their pages.
+   * Returns null if there are none.
+   */
+  restoreHoles(ino: number, from = 0, to = Infinity): Promise<void> | null {
+    const { pageBlocks } = this.fs;
+    if (!pageBlocks.files.has(ino)) return null;
+    const mark = pageBlocks.mark();
+    const runs = pageBlocks.runsUpTo(ino, mark).map(({ first, end }) => ({
+      first: Math.max(first, Math.floor(from / SM_SIZE)),
+      end: Math.min(end, Math.ceil(to / SM_SIZE)),
+    })).filter(({ first, end }) => first < end);
+    if (runs.length === 0) return null;
+    return this.cache.flushRanges(ino, runs.map(bytesOf))
+      .then(() => freePageBlocks(this.fs, ino, mark, false, runs)).catch(ignoreFsError);
   }
 
   /** Called after a handle of the file has been released. */
@@ -97,6 +114,11 @@ export class UnusedBlocks {
     }
   }
 }
+
+const bytesOf = ({ first, end }: { first: number; end: number }) => ({
+  from: first * SM_SIZE,
+  to: end * SM_SIZE,
+});
 
 function ignoreFsError(e: unknown): void {
   if (!(e instanceof FsError)) throw e;

@@ -41,7 +41,8 @@ export interface IoctlRequest {
   takeBuffer(bytes: number): Uint8Array;
   /**
    * Drops the kernel's cache of these bytes and of their inodes' attributes. Pages that were
-   * changed through mappings are written out first. Do not call it under a claim or lock.
+   * changed through mappings are written out first, and holes that were only read
+   * lose their blocks (fs/ops/page_space.ts). Do not call it under a claim or lock.
    */
   dropCached(bytes: readonly CachedBytes[]): void | Promise<void>;
   inodes: UnopenedInodes;

@@ -95,7 +95,7 @@ function nextHole(map: ExtentLookup, from: number): number {
 }
 
 /**
- * Frees the file's listed blocks that `mark` covers and that nobody has written. Their pages must
+ * Frees the listed blocks of `runs` that `mark` covers and that nobody has written. Their pages must
  * have been dropped since the mark. With `isRevoked`, it may use a lock that is being given up.
  */
 export async function freePageBlocks(
@@ -103,8 +103,9 @@ export async function freePageBlocks(
   ino: number,
   mark: number,
   isRevoked: boolean,
+  runs = fs.pageBlocks.runsUpTo(ino, mark),
 ): Promise<void> {
-  for (const { first, end } of fs.pageBlocks.runsUpTo(ino, mark)) {
+  for (const { first, end } of runs) {
     for (let block = first; block < end;) {
       const from = block;
       block = await fs.runner.run((op) => {

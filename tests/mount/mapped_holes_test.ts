@@ -60,3 +60,30 @@ for (const kernel of ["", ...imitated("6.1")]) {
     { dataBytes: 128 << 20 },
   );
 }
+
+/** Creates a file of 16 blocks whose first has data, keeps it open, and reads a hole into a page. */
+const READ_HOLE = `read_hole() {
+  echo data >mnt/$1; truncate -s 64K mnt/$1; exec {fd}<>mnt/$1
+  python3 -c "import mmap; assert mmap.mmap($fd, 0)[8192] == 0"
+}
+version() { scoutfs stat -s data_version mnt/$1; }`;
+
+const HOLE_CASES = {
+  "move-blocks fills it": `echo moved >mnt/part
+    scoutfs move-blocks mnt/part mnt/f -f 0 -l 6 -t 8K; is "$(tr -d '\\0' <mnt/f | xargs)" "data moved"`,
+  "move-blocks skips it": `truncate -s 8K mnt/whole; echo kept >>mnt/whole
+    scoutfs move-blocks mnt/f mnt/whole -f 0 -l 64K -t 0
+    is "$(tr -d '\\0' <mnt/whole | xargs)" "data kept"`,
+  "release leaves it a hole": `scoutfs release -V $(version f) mnt/f
+    is $(scoutfs stat -s offline_blocks mnt/f) 1`,
+  "punch-offline skips it": "scoutfs punch-offline -V $(version f) -o 4K -l 60K mnt/f",
+};
+
+for (const [what, script] of Object.entries(HOLE_CASES)) {
+  adminTest(
+    `after a hole of an open file was read, ${what}`,
+    `${READ_HOLE}
+    up; read_hole f; ${script}
+    exec {fd}>&-; down; scoutfs fsck -n $META $DATA`,
+  );
+}
