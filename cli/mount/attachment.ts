@@ -20,9 +20,8 @@ import { copiesOf, type Copy, describeHolders } from "./holders.ts";
 import { noteForRestart } from "./restart_note.ts";
 import { writeBack } from "./host_shutdown.ts";
 import { pause, pauseUntil } from "../../fs/sys/pause.ts";
-import { announceToUmount, whyNoUmountHelper } from "./umount_helper.ts";
 import { Watchdog } from "./watchdog.ts";
-import { checkWithoutDevice, isLoopDeclined } from "./without_device.ts";
+import { checkWithoutDevice, isLoopDeclined, makeUmountWait } from "./without_device.ts";
 
 /** The interval at which `#follow` checks where the filesystem is mounted. */
 const FOLLOW_MS = 500;
@@ -129,15 +128,14 @@ export class Attachment {
     }
   }
 
-  /** Finishes the setup. Call it only after the fs worker has answered the kernel's handshake. */
+  /**
+   * Finishes the setup, or throws FsError. Call it only after the fs worker has answered the kernel's
+   * handshake.
+   */
   async served(kernel: KernelMount): Promise<void> {
     kernel.tune();
     void this.#follow(kernel);
-    if (this.blockDevice || whyNoUmountHelper() !== null) return;
-    const why = await announceToUmount(kernel);
-    if (why !== null) {
-      this.#events.log(`warning: umount does not wait (${why}): use scoutfs umount`);
-    }
+    if (!this.blockDevice) await makeUmountWait(kernel, this.#events.log);
   }
 
   /**

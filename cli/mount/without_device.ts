@@ -1,14 +1,15 @@
 /**
  * Decides whether a mount without a block device is safe. The kernel sends such a mount neither
  * SYNCFS nor DESTROY. So sync(2) depends on fs/fuse/sync_relay.ts, and umount(8) on the helper of
- * umount_helper.ts. attachment.ts asks here before it mounts.
+ * umount_helper.ts. attachment.ts asks here before it mounts, and again before it reports success.
  *
  * Invariant: unless the administrator has set SCOUTFS_LOOP=0, both commands wait for the commit.
  */
 
 import { EOPNOTSUPP } from "../../format/errno.ts";
+import type { KernelMount } from "../../fs/fuse/mount.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { whyNoUmountHelper } from "./umount_helper.ts";
+import { announceToUmount, whyNoUmountHelper } from "./umount_helper.ts";
 
 /** Whether the administrator has chosen to mount without a loop device. */
 export const isLoopDeclined = (): boolean => Deno.env.get("SCOUTFS_LOOP") === "0";
@@ -17,7 +18,22 @@ export const isLoopDeclined = (): boolean => Deno.env.get("SCOUTFS_LOOP") === "0
 export function checkWithoutDevice(log: (line: string) => void): void {
   const gaps = Object.entries({ sync: whySyncIsLost(), umount: whyNoUmountHelper() })
     .flatMap(([command, why]) => why === null ? [] : `${command} does not wait for it (${why})`);
-  if (gaps.length === 0) return;
+  if (gaps.length > 0) refuseUnlessChosen(gaps, log);
+}
+
+/** Makes umount(8) call the helper for this mount. A failure counts as in `checkWithoutDevice`. */
+export async function makeUmountWait(
+  kernel: KernelMount,
+  log: (line: string) => void,
+): Promise<void> {
+  if (whyNoUmountHelper() !== null) return; // `checkWithoutDevice` has dealt with that.
+  const why = await announceToUmount(kernel);
+  if (why === null) return;
+  const [firstLine] = why.split("\n");
+  refuseUnlessChosen([`umount does not wait for it (mount --fake failed: ${firstLine})`], log);
+}
+
+function refuseUnlessChosen(gaps: readonly string[], log: (line: string) => void): void {
   const what = `the mount has no loop device, and ${gaps.join(", and ")}`;
   if (isLoopDeclined()) return log(`warning: ${what}`);
   throw new FsError(

@@ -89,6 +89,17 @@ adminTest(
   }`,
 );
 
+adminTest(
+  "a mount is refused if umount cannot be told to call the helper, unless that is chosen",
+  `install_helpers; mount --bind /dev/null /dev/loop-control
+  printf '#!/bin/sh\\necho unknown option >&2; exit 1\\n' >no-fake; chmod +x no-fake
+  mount --bind no-fake $(command -v mount)
+  fails 1 'no loop device, and umount does not wait .*unknown option.*set SCOUTFS_LOOP=0' up
+  released; fails 1 '' grep " $MNT " /proc/mounts; scoutfs fsck -n $META $DATA
+  SCOUTFS_LOOP=0 up; logged 'warning: .*umount does not wait'; scoutfs umount mnt; released`,
+  { unless: whyLimited("syncWithoutDevice") },
+);
+
 /** Turns auditing on, with a rule for one unused call. The kernel then notes every path's xattrs. */
 const AUDIT = `
 import socket, struct
