@@ -26,7 +26,7 @@ import type { Random } from "../io/env.ts";
 import { FsError } from "../io/errors.ts";
 import { BlockCache } from "../trees/block_cache.ts";
 import { forEachLogTree } from "../trees/forest.ts";
-import { isIntact, readKeyCopy, writeKeyCopy } from "./key_record.ts";
+import { isIntact, readKeyRecord, writeKeyCopy } from "./key_record.ts";
 import type { QuorumSlotSetting } from "./mkfs.ts";
 import { readSuperBlock } from "./open.ts";
 import { Refusal } from "./refusal.ts";
@@ -164,7 +164,7 @@ export function checkEmptyData(meta: Device, random: Random): EmptyData {
  */
 export function writeEmptyData(meta: Device, data: Device, metaSuper: SuperBlock): void {
   const sb = SuperBlock.alloc();
-  const { hdr } = metaSuper, key = readKeyCopy(meta, "meta", hdr.fsid);
+  const { hdr } = metaSuper, key = readKeyRecord(meta, () => data, hdr.fsid);
   wipeSignatures(data, metaSuper.totalDataBlocks * SM_SIZE);
   if (isIntact(key)) writeKeyCopy(data, "data", hdr.fsid, key);
   sb.hdr.magic = MAGIC_SUPER;

@@ -128,6 +128,7 @@ adminTest(
   erase m 16; fails 1 '' scoutfs fsck -y --force m d; is $(secret m 0) $key
   truncate -s 256M new; scoutfs prepare-empty-data-device m new
   is $(secret new 18) $key; is $(stat -c %a new) 600
+  scoutfs prepare-empty-data-device -f m2 new; is $(secret new 18) $key
   fails 1 'd3: appears to contain .* -f overwrites it' scoutfs prepare-empty-data-device m d3
   scoutfs fsck -n m3 d3; scoutfs prepare-empty-data-device -f m d3; scoutfs fsck -n m d3
   scoutfs mkfs -f -A m d; [ $(secret m 0) != $key ]
