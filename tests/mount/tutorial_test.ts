@@ -28,6 +28,7 @@ const SETUP = String.raw`
   # Ids, times, and what a mount says on a machine that is slow just now.
   masked() {
     sed -E 's/\b[0-9a-f]{8}-[0-9a-f-]{27}\b|\b[0-9a-f]{10,16}\b/ID/g
+      / mounted|sends with/s/\b[0-9a-f]{8}\b/KEY/g
       s/[0-9-]{10}T[0-9:.]{12}Z/TIME/g; /^still waiting for the cluster/d' "$@"
   }
 `;
