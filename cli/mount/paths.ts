@@ -3,7 +3,7 @@
  * which it keeps its log and its records, and its fence command.
  */
 
-import { resolve } from "node:path";
+import { normalize } from "node:path";
 import { EINVAL, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { runtimeDir, stateDir } from "../../fs/sys/host_dirs.ts";
@@ -40,15 +40,16 @@ export function writingTo(dir: string, write: () => void): void {
   }
 }
 
-/** Whether an absolute path lies below the mount point, as it is written or through a link. */
+/** Whether a path lies below the mount point, as it is written or through a link. */
 export function liesBelow(path: string, mountpoint: string): boolean {
-  const dirs = [resolve(mountpoint), realPath(mountpoint)].map((dir) => dir.replace(/\/?$/, "/"));
+  // `resolve` would throw in a working directory whose name is not UTF-8.
+  const dirs = [normalize(mountpoint), realPath(mountpoint)].map((dir) => dir.replace(/\/?$/, "/"));
   return dirs.some((dir) => path.startsWith(dir) || realPath(path).startsWith(dir));
 }
 
 /** Refuses a fence command in the volume, which is blocked until that command has run. */
 export function checkFenceOutside(fenceRun: string, mountpoint: string): void {
-  if (fenceRun === "" || !liesBelow(resolve(fenceRun), mountpoint)) return;
+  if (fenceRun === "" || !liesBelow(normalize(fenceRun), mountpoint)) return;
   throw new FsError(
     EINVAL,
     `fence_run ${fenceRun}: lies in the volume, which is blocked while a host needs fencing: ` +
