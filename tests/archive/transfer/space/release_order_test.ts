@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { agentOf } from "../../../../archive/agent.ts";
 import { DAY_MS } from "../../../../archive/base/policy/units.ts";
 import { FOREVER, RELEASABLE } from "../../../../archive/stored/state/queues.ts";
-import { releaseOldest } from "../../../../archive/transfer/space/release_queue.ts";
+import { releaseOldest, releaseSoon } from "../../../../archive/transfer/space/release_queue.ts";
+import { FsError } from "../../../../fs/io/errors.ts";
 import { Rig } from "../../agent/rig.ts";
 
 const MIB = 1 << 20;
@@ -81,4 +82,41 @@ Deno.test("releasing a large file reads none of the small files that it passes o
   assert.equal(await releaseOldest(agentOf(archive), 1, FOREVER), MIB);
   assert.ok(seen.size < 10, `${seen.size} inodes`);
   assert.equal(await free(1), "0");
+});
+
+/** Makes room for a reader, with the files `huge…` passing for 4 GiB each. Returns the inodes read. */
+async function makeRoom({ rig, files }: Awaited<ReturnType<typeof aged>>): Promise<number> {
+  const archive = await rig.archive(), { describe } = archive.volume, seen = new Set<number>();
+  const huge = new Set([...files].flatMap(([name, { ino }]) => name.startsWith("huge") ? ino : []));
+  archive.volume.describe = async (inos) =>
+    (await describe(inos)).map((info) => {
+      if (info instanceof FsError || !huge.has(info.ino)) return info;
+      seen.add(info.ino);
+      return { ...info, onlineBlocks: info.onlineBlocks && 1 << 20 };
+    });
+  await releaseSoon(agentOf(archive), 1);
+  return seen.size;
+}
+
+Deno.test("a reader waits for no huge file to be read again, but evicts no other reader's file", async () => {
+  const scene = await aged({ huge: [18, 9], run: [MIB, 5], staged: [MIB, 1] });
+  const { rig, files } = scene;
+  const offline = () => [...files].flatMap(([name, file]) => file.isOffline() ? name : []).join();
+  rig.now += 2 * DAY_MS;
+  await rig.release({}, [files.get("staged")!.ino]);
+  await rig.stage();
+  await makeRoom(scene);
+  assert.equal(offline(), "run");
+  await makeRoom(scene);
+  assert.equal(offline(), "huge,run");
+});
+
+Deno.test("a reader's search for a file that is quick to release ends early", async () => {
+  const scene = await aged(
+    Object.fromEntries(Array.from({ length: 500 }, (_, i) => [`huge${i}`, [18, 5] as const])),
+  );
+  scene.rig.now += 2 * DAY_MS;
+  scene.rig.batch = 64;
+  assert.ok(await makeRoom(scene) <= 200);
+  assert.ok(scene.files.get("huge0")!.isOffline());
 });
