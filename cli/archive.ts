@@ -269,6 +269,7 @@ function catalogCommands(c: Command, perform: Perform): void {
       return perform(async (r) => (await loadCatalog()).restorePaths(r, paths, o));
     });
   c.command("adopt").description("Make this volume the owner of the targets, after a restore")
+    .option("-f, --force", "even if the old volume has written to them since the restore began")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await loadCatalog()).adoptTargets(r, o)));
   c.command("recover-config").description("Print the configuration that a target has stored")

@@ -160,9 +160,12 @@ export async function restorePaths(
   }
 }
 
-export async function adoptTargets(report: Report, { dryRun = false }: DryRun): Promise<void> {
+export async function adoptTargets(
+  report: Report,
+  options: DryRun & { readonly force?: boolean },
+): Promise<void> {
   await using env = await envOf(report);
-  const adoption = await adopt(env, { dryRun });
+  const adoption = await adopt(env, options);
   report.result(adoption);
   for (const { outcome, message } of adoption.targets) {
     if (outcome === "failed") report.problem(message);

@@ -43,6 +43,11 @@ export interface HomeValues {
    * id. The value is empty if a restore has yet to read the target (unread.ts).
    */
   [key: `restored.${string}`]: string;
+  /**
+   * By target id: the checksum of the target's listing when the last `restore --all` began. Null once
+   * the volume has adopted the target (restore/coverage.ts).
+   */
+  [key: `seen.${string}`]: string | null;
   /** By era: the ids of the last points that this volume wrote in the era (restore/own_eras.ts). */
   [key: `ended.${number}`]: readonly string[];
   /**

@@ -3,6 +3,8 @@
  * targets.
  */
 
+import { EBUSY } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
 import { POINTS } from "../../stored/catalog/documents.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
@@ -11,7 +13,7 @@ import { trustClock } from "../../stored/state/clock.ts";
 import { type Archive, Home } from "../../stored/state/home.ts";
 import { claim, requireDistinct, requireOwnedByListing } from "../../stored/state/ownership.ts";
 import { isRestoreDue, markUnread } from "../../stored/state/unread.ts";
-import { isCovered } from "./coverage.ts";
+import { forgetListing, hasChangedSinceRestore, isCovered } from "./coverage.ts";
 import { endEra } from "./own_eras.ts";
 import type { Adoption } from "../history/results.ts";
 import {
@@ -71,10 +73,26 @@ async function uncovered(env: ArchiveEnv, id: string, foreign: readonly Labelled
   return found;
 }
 
-/** Adopts all usable targets. It can be run again for a target that was unreachable. */
+/** Throws if the owner of one of these targets has written to it since this volume's restore. */
+async function requireSilentOwner(home: Home, sources: readonly LabelledTarget[]): Promise<void> {
+  for (const source of sources) {
+    if (!await hasChangedSinceRestore(home, source)) continue;
+    throw new FsError(
+      EBUSY,
+      `target ${source.target.name} has changed since the restore began: the old volume seems to ` +
+        "be in use, and `adopt` would end its copying. A drill needs no `adopt`. To replace that " +
+        "volume, stop its agents and repeat `scoutfs archive restore --all`, or give --force",
+    );
+  }
+}
+
+/**
+ * Adopts all usable targets. It can be run again for a target that was unreachable. Without `force`,
+ * it adopts none if their owner shows signs of life.
+ */
 export async function adopt(
   env: ArchiveEnv,
-  { dryRun = false }: { dryRun?: boolean | undefined } = {},
+  { dryRun = false, force = false }: { dryRun?: boolean; force?: boolean } = {},
 ): Promise<Adoption> {
   using _lock = await env.spool.lock("catalog");
   const sources = await findSources(env), names = new Map<string, string>();
@@ -83,6 +101,7 @@ export async function adopt(
   }
   const foreign = await foreignSources(env, sources), targets: Adoption["targets"][number][] = [];
   const unread = await uncovered(env, sources.archive, foreign), home = await Home.find(env.volume);
+  if (home !== null && !force) await requireSilentOwner(home, unread);
   const needsRestore = home === null || unread.length > 0 || await isRestoreDue({ ...env, home });
   const archive = dryRun || foreign.length === 0
     ? null
@@ -97,7 +116,10 @@ export async function adopt(
       if (archive !== null && label !== null && unread.includes(source)) {
         await markUnread(archive.home, label.target);
       }
-      if (archive !== null) await claim(archive, source.target, source.labelling);
+      if (archive !== null) {
+        await forgetListing(archive.home, source);
+        await claim(archive, source.target, source.labelling);
+      }
       const what = `${dryRun ? "would be " : ""}adopted${
         label ? ` from volume ${label.volume}` : ""
       }`;

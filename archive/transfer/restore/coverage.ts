@@ -2,13 +2,16 @@
  * Decides whether a volume has all the files that a target holds. A finished `restore --all` stores
  * a checksum of each target's listing. `adopt` compares that checksum with the current listing,
  * because the former owner may have written more to the target since.
+ *
+ * Every `restore --all` also notes the checksum when it begins. A target that changes afterwards
+ * shows that its owner is alive.
  */
 
 import { createHash } from "node:crypto";
 import { FsError } from "../../../fs/io/errors.ts";
 import { unreadable } from "../../base/first_readable.ts";
 import { POINTS } from "../../stored/catalog/documents.ts";
-import type { Archive } from "../../stored/state/home.ts";
+import type { Archive, Home } from "../../stored/state/home.ts";
 import { hasWrittenLast } from "../../stored/state/ownership.ts";
 import type { LabelledTarget } from "../../stored/state/sources.ts";
 
@@ -45,4 +48,27 @@ export async function isCovered(archive: Archive, source: LabelledTarget): Promi
   if (await hasWrittenLast(archive, source.target, source.labelling)) return true;
   const restored = await archive.home.get(`restored.${keyOf(source)}`);
   return restored !== null && restored === await digestOf(source).catch(unreadable);
+}
+
+/** Notes the `digests` of the `foreign` targets, for `hasChangedSinceRestore`. */
+export async function noteListings(
+  { home }: Archive,
+  foreign: readonly LabelledTarget[],
+  digests: ReadonlyMap<string, string>,
+): Promise<void> {
+  for (const key of foreign.map(keyOf)) await home.set(`seen.${key}`, digests.get(key) ?? null);
+}
+
+/** Call it before the volume claims the target, since its own writes will change the listing. */
+export async function forgetListing(home: Home, source: LabelledTarget): Promise<void> {
+  const key = `seen.${keyOf(source)}` as const;
+  if (await home.get(key) !== null) await home.set(key, null);
+}
+
+/** Whether the target's points or packs have changed since the last `restore --all` began. */
+export async function hasChangedSinceRestore(home: Home, source: LabelledTarget): Promise<boolean> {
+  const seen = await home.get(`seen.${keyOf(source)}`);
+  if (seen === null) return false;
+  const now = await digestOf(source).catch(unreadable);
+  return !(now instanceof FsError) && now !== seen;
 }

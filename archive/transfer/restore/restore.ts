@@ -14,7 +14,7 @@ import { hasPins } from "../../stored/state/pins.ts";
 import { packsInUse } from "../../stored/state/stamp.ts";
 import { foreignSources } from "./adopt.ts";
 import { Builder } from "./builder.ts";
-import { listingDigests } from "./coverage.ts";
+import { listingDigests, noteListings } from "./coverage.ts";
 import { Recovery } from "./recovery.ts";
 import { WholeRestore } from "./whole.ts";
 import { inFlight } from "../../base/in_flight.ts";
@@ -134,6 +134,7 @@ export async function restore(
   // the hard links of its files that lie in other nodes' shares.
   const planned = share ? 0 : amount.files;
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
+  if (archive !== null) await noteListings(archive, foreign, digests);
   const journal = await recovery?.openJournal(inventory) ?? null;
   const isNewVolume = isAll &&
     await archive?.home.get("partial") === true;

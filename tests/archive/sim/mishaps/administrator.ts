@@ -22,6 +22,9 @@ import { Holdings } from "./holdings.ts";
 import type { Version } from "./versions.ts";
 import { noneUnseen, type World } from "./world.ts";
 
+/** Mishaps change targets after a restore. The old volume is gone, so the refusal's cure applies. */
+const adoptAnyway = (env: ArchiveEnv, dryRun = false) => adopt(env, { dryRun, force: true });
+
 /** What the mishaps so far call for. */
 export interface Duties {
   /** `adopt` and `restore --all`. */
@@ -48,7 +51,9 @@ export class Administrator {
   hastyCommand(): ((env: ArchiveEnv) => Promise<unknown>) | undefined {
     const { duties } = this;
     return this.world.pick([
-      ...duties.restore ? [adopt, (env: ArchiveEnv) => this.#restore(env, { all: true })] : [],
+      ...duties.restore
+        ? [adoptAnyway, (env: ArchiveEnv) => this.#restore(env, { all: true })]
+        : [],
       ...duties.verify ? [(env: ArchiveEnv) => this.#verify(env)] : [],
       ...duties.repair ? [(env: ArchiveEnv) => this.#repair(env)] : [],
     ]);
@@ -85,7 +90,7 @@ export class Administrator {
     const renamed = (names: readonly string[]) => names.map((name) => name === old ? "c" : name);
     this.#makeRoom();
     // A target that has gone back may have a former owner's label, and `init` then asks for `adopt`.
-    const { targets } = await adopt(site.env(), { dryRun: true });
+    const { targets } = await adoptAnyway(site.env(), true);
     if (targets.some(({ outcome }) => outcome === "adopted")) await this.#regainTargets(look);
     watch(site.places.c = new ModelPlace());
     world.names = renamed(world.names);
@@ -147,7 +152,7 @@ export class Administrator {
     const { world, world: { site }, duties } = this;
     if (duties.restore && site.random.oneIn(2)) await this.#restore(site.env(), { all: true });
     // A target that has gone back may have the label of a former owner.
-    const { needsRestore } = await adopt(site.env());
+    const { needsRestore } = await adoptAnyway(site.env());
     world.note(`adopted; needs a restore: ${needsRestore}`);
     await look();
     if (duties.replace !== null) await initArchive(site.env(), [duties.replace]);

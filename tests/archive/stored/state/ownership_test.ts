@@ -100,3 +100,28 @@ Deno.test("the check takes four requests however many points there are", async (
   await requireOwned(await s.open({ step: (what) => void steps.push(what) }), "a");
   assert.equal(steps.filter((what) => what.startsWith("a: ")).length, 4);
 });
+
+Deno.test("adopt refuses a volume that has written since the restore began, unless forced", async () => {
+  for (const write of ["copy", "point"] as const) {
+    for (const cure of ["force", "restore"]) {
+      const s = await Scene.begin(["a", "b"]), production = s.disk, spare = s.newDisk();
+      s.put("old", "old");
+      await s.run();
+      s.disk = spare;
+      await s.restore();
+      s.disk = production;
+      s.put("new", "new");
+      await s[write]();
+      s.disk = spare;
+      for (const dryRun of [true, false]) {
+        await assert.rejects(adopt(s.env(), { dryRun }), /target a has changed since the restore/);
+      }
+      s.disk = production;
+      for (const name of ["a", "b"]) await requireOwned(await s.open(), name);
+      s.disk = spare;
+      if (cure === "restore") await s.restore();
+      await adopt(s.env(), { force: cure === "force" });
+      await requireOwned(await s.open(), "a");
+    }
+  }
+});

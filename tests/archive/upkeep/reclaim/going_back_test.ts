@@ -132,7 +132,7 @@ Deno.test("a rehearsal that adopts later still gets what the old volume archived
     y.disk = old;
     if (more !== null) await (y.put("y", textOf("y")), y[more]());
     y.disk = rehearsal;
-    assert.equal((await adopt(y.env())).needsRestore, more !== null);
+    assert.equal((await adopt(y.env(), { force: more !== null })).needsRestore, more !== null);
     await y.restore();
     assert.deepEqual(await y.texts(), more ? textsOf("x", "y") : textsOf("x"));
   }
