@@ -4,9 +4,10 @@
  * mount nor reads a block for them.
  */
 
-import { DIRENT_FIRST_POS, DT_DIR } from "../../format/constants.ts";
+import { DIRENT_FIRST_POS, DT_DIR, ROOT_INO } from "../../format/constants.ts";
 import { O_NOATIME } from "../../format/linux.ts";
 import type { Op } from "../engine/op.ts";
+import { UnlistedHome } from "../ops/archive_home.ts";
 import { dtOf } from "../ops/entries.ts";
 import { readInode } from "../ops/inode.ts";
 import { inodeAtHand, readdir } from "../ops/readdir.ts";
@@ -48,20 +49,26 @@ export function listingHandlers(context: ServeContext, known: KnownNames, table:
 
 function readdirHandler(context: ServeContext, known: KnownNames, listings: Listings): Handler {
   const { fs, times, leases, listers } = context;
+  const home = new UnlistedHome();
   return (req) => {
     const dir = req.ino, handle = req.u64(0), from = req.position(8);
     const room = Math.min(req.u32(16), OUT_BYTES), lead = abi.direntLead(req.opcode);
     const { view, bytes } = req.out;
-    const isAccess = from === 0 && (req.u32(32) & O_NOATIME) === 0;
+    const openFlags = req.u32(32), isAccess = from === 0 && (openFlags & O_NOATIME) === 0;
+    // To open a directory by its file handle, the kernel searches each parent for the child's name,
+    // and must find it. Only the kernel opens without flags: a program gets at least O_LARGEFILE.
+    const hidesHome = dir === ROOT_INO && openFlags !== 0;
     const wantsInodes = listers.lists(req.pid) && lead > 0;
     leases.returned(req.pid);
     return run(fs, req, (op) => {
       const { inode, lock } = readInode(op, fs, dir);
+      const unlisted = hidesHome ? home.find(op, fs) : 0;
       const end = listings.end(handle, from, inode.nextReaddirPos);
       const leasing = wantsInodes && leases.available(req.pid, lock), listed: Listed[] = [];
       let at = 0, previous = -1;
       if (lead > 0) bytes.fill(0, 0, room);
       readdir(op, fs, dir, from, (ino, pos, type, names, off, nameLength) => {
+        if (unlisted !== 0 && ino === unlisted) return true;
         // An entry's cookie is the position of the next existing entry (behaviours NS-4).
         if (previous >= 0) abi.setDirentNext(view, previous, pos);
         if (pos >= end && pos >= DIRENT_FIRST_POS) return false;

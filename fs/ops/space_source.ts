@@ -3,39 +3,23 @@
  * from the archive's `state` file.
  */
 
-import { HOME_NAME, STATE_NAME } from "../../format/archive_names.ts";
+import { HOME_NAME } from "../../format/archive_names.ts";
 import { FORECAST_XATTR, parseForecast, WRITERS_PREFIX } from "../../format/archive_space.ts";
-import { ROOT_INO, SM_SIZE } from "../../format/constants.ts";
+import { SM_SIZE } from "../../format/constants.ts";
 import { ENOLINK } from "../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
-import { CMD_STATFS, LOCK_READ, NetStatfs } from "../../format/wire.ts";
+import { CMD_STATFS, NetStatfs } from "../../format/wire.ts";
 import { ROOT_CALLER } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
 import type { SpaceSource } from "../engine/space_watch.ts";
 import { FsError } from "../io/errors.ts";
+import { findState } from "./archive_home.ts";
 import { commitDeletions } from "./statfs.ts";
 import { changeXattrQuietly } from "./xattr.ts";
 import { getRawXattr } from "./xattr_items.ts";
-import { direntHash } from "../../format/hash.ts";
-import { findEntry } from "./entries.ts";
 
-const [HOME, STATE, FORECAST] = [HOME_NAME, STATE_NAME, FORECAST_XATTR].map(bytesOfText);
-
-function find(op: Op, fs: Fs, dir: number, name: Uint8Array): number {
-  const lock = fs.locks.inode(dir);
-  op.lock(lock, LOCK_READ);
-  return findEntry(op, fs, lock, dir, name, direntHash(name))?.ino ?? 0;
-}
-
-/**
- * Returns the inode of the archive's `state` file, or 0 if the volume has no archive. It is safe to
- * go by the names: a user could create them, but could not set the hidden attributes that we read.
- */
-function findState(op: Op, fs: Fs): number {
-  const home = find(op, fs, ROOT_INO, HOME);
-  return home === 0 ? 0 : find(op, fs, home, STATE);
-}
+const FORECAST = bytesOfText(FORECAST_XATTR);
 
 /**
  * Creates the throttle's `SpaceSource`. Its `report` stores this mount's report in an attribute of

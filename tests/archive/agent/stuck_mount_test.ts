@@ -57,3 +57,21 @@ for i in range(1130): os.setxattr("mnt/odd", f"user.{i}", b"a" * 60000)'
   // On a busy machine, blocks that wait to be merged and freed take several times the attributes.
   { metaBytes: 1 << 30 },
 );
+
+adminTest(
+  "root's recursive commands do not find the archive's directory, but names and handles do",
+  BEGINNING + String.raw`
+  facts() { find $MNT/.archive -printf '%p %u %m\n' | sort; }
+  facts >before; is "$(ls -A $MNT)" f
+  chown -R 1234 $MNT; chmod -R a+rwX $MNT; find $MNT -mindepth 1 -delete
+  is "$(facts)" "$(<before)"
+  # After a new mount, the kernel has to search the root for the directory's name.
+  packs=$(stat -c %i $MNT/.archive/packs); down; up
+  python3 -c 'import ctypes, os, struct, sys
+handle = struct.pack("5I", 12, 0x81, 0, int(sys.argv[1]), 0)
+assert ctypes.CDLL(None).open_by_handle_at(os.open("mnt", 0), handle, os.O_DIRECTORY) >= 0' $packs
+  # Once it is renamed, it is listed, and so is a directory that merely has its name.
+  is "$(ls -A $MNT)" ''; mv $MNT/.archive $MNT/old; mkdir $MNT/.archive; touch $MNT/.archive/state
+  is "$(ls -A $MNT | xargs)" '.archive old'
+  down`,
+);
