@@ -137,7 +137,7 @@ export async function exportTo(
     },
     to: dryRun ? null : tar?.write ?? options.to!,
   };
-  const result = await exportPaths(env, request, ({ kind, path, message }) => {
+  const { newest, ...result } = await exportPaths(env, request, ({ kind, path, message }) => {
     const shown = path === null ? null : path || ".",
       line = shown ? `${shown}: ${message}` : message;
     const json = { kind, message, path: null, ...shown && jsonText("path", shown) };
@@ -154,4 +154,7 @@ export async function exportTo(
   if (present > 0) parts.push(`${present} already there`);
   if (problems > 0) parts.push(counted(problems, "problem"));
   say({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
+  const isEverything = paths.length === 0 || paths.includes("");
+  if (!isEverything || at !== undefined || newest === null || Deno.uid() !== 0) return;
+  await (await import("./export_check.ts")).checkVolume(report, config, newest);
 }

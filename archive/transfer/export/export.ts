@@ -4,6 +4,7 @@
  */
 
 import type { ReadingEnv } from "../../base/env.ts";
+import type { Point } from "../history/history.ts";
 import { normalized } from "../history/paths.ts";
 import { JOINT } from "../restore_plan/plan.ts";
 import { planPaths } from "../restore_plan/plan_paths.ts";
@@ -30,7 +31,14 @@ export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "tha
   readonly checksums?: ExportSink | undefined;
 }
 
+/** A restore point, and the id of its archive. */
+export interface ExportedPoint extends Pick<Point, "era" | "seq" | "time"> {
+  readonly archive: string;
+}
+
 export interface ExportResult {
+  /** The archive's newest restore point when the export was planned, or null if it had none. */
+  readonly newest: ExportedPoint | null;
   /** The time of the newest restore point that was used. Null if only packs were used. */
   readonly pointTime: number | null;
   /** The number of names of any type that were written. */
@@ -88,7 +96,9 @@ export async function exportPaths(
     : null;
   const reading = { env, sources, tell, mayThaw: request.thaw === true && to !== null };
   using consulted = await planPaths(reading, paths, request);
-  const { inventory: { tables, packs }, result: { plan, pointTime } } = consulted;
+  const { inventory: { tables, packs, history }, result: { plan, pointTime } } = consulted;
+  const point = history.points.newest,
+    newest = point ? { ...point, archive: sources.archive } : null;
   env.monitor.expected = plan.amount(JOINT);
 
   const schedule = new Schedule(tables, packs);
@@ -108,5 +118,5 @@ export async function exportPaths(
   } finally {
     outcomes.finish();
   }
-  return { pointTime, ...outcomes.counts, problems };
+  return { newest, pointTime, ...outcomes.counts, problems };
 }

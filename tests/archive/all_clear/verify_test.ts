@@ -37,3 +37,18 @@ adminTest(
   down
 `,
 );
+
+adminTest(
+  "an export of everything fails while the mounted volume has more",
+  String.raw`
+  . '${new URL("../../cli/archive.sh", import.meta.url).pathname}'
+  configure nas; archive init; mkdir $MNT/dir; echo data >$MNT/dir/old; archive run --once
+  cat $MNT/dir/old; archive release $MNT/dir/old; archive export --to first
+  echo data >$MNT/dir/new
+  refused 'newer than the restore point, such as dir.*copy -r' archive export --to second
+  is $(<second/dir/old) data; archive export --to part dir/old; archive export --to then --at now
+  archive copy -r $MNT; archive run --once; archive export --to second; is $(<second/dir/new) data
+  mv $MNT/dir/new $MNT/dir/renamed; fails 1 'newer than' archive export --tar all.tar $MNT
+  down; archive export --to third
+`,
+);
