@@ -37,6 +37,7 @@ import { Display, type Mode, takeBack } from "./fsck/display.ts";
 import { type DevicePair, devicesOf } from "./fsck/fstab.ts";
 import { REPAIRED } from "./fsck/interrupt_state.ts";
 import { Interrupt } from "./fsck/interrupt.ts";
+import { KeepOut, refuseOthersRepair } from "./fsck/keep_out.ts";
 import { liveRecords, recordAt } from "../fs/live/mount_records.ts";
 import { controlDir, serverState } from "./mount/control_tree.ts";
 import { printLine } from "./terminal/output.ts";
@@ -302,6 +303,7 @@ function checkUnmounted(
     // Read the super block and the quorum blocks first, so that any later change to them, by a
     // mount that starts meanwhile, is detected.
     const fixed = new FixedArea(meta);
+    if (write && !o.force) refuseOthersRepair(data);
     if (undoApply !== undefined) {
       if (!await mayUse(meta, o, show, "restores it")) return EXIT_FAILED;
       await passReservationsOfUnused(meta, data);
@@ -488,7 +490,8 @@ function repair(
     : new UndoFile(o.undo, undoIdentity(meta, data), UNDO_FILES);
   // With --undo, each write first saves the old contents, and fails if the undo file cannot be
   // written.
-  const noted = [new NotedWrites(meta), new NotedWrites(data)] as const;
+  const keepOut = new KeepOut(meta, data, fixed, show);
+  const noted = [meta, data].map((dev) => new NotedWrites(dev, keepOut.beforeWrite));
   const undoable = (index: 0 | 1): Device =>
     file === null ? noted[index] : new UndoDevice(noted[index], file, index);
   const modified = () => noted.some((dev) => dev.written);
@@ -535,6 +538,7 @@ function repair(
     );
     return EXIT_FAILED | (modified() ? REPAIRED : 0);
   } finally {
+    keepOut.end();
     file?.close();
     if (file !== null && file.bytesSaved === 0) removeFile(file.path);
   }
@@ -548,7 +552,11 @@ function undo(
   o: FsckOptions,
   show: Display,
 ): number {
-  const { restored, unfinished } = applyUndo(path, meta, data, o.force, fixed, UNDO_FILES);
+  const keepOut = new KeepOut(meta, data, fixed, show);
+  const [toMeta, toData] = [meta, data].map((dev) => new NotedWrites(dev, keepOut.beforeWrite));
+  const { restored, unfinished } = applyUndo(path, toMeta, toData, o.force, fixed, UNDO_FILES);
+  // After a failure the mark stays, because a volume that is half restored must not be mounted.
+  keepOut.end();
   show.line(
     `${meta.name}: ${formatSize(restored)} were restored` +
       (unfinished ? "; that repair had been interrupted, or the end of the undo file is lost" : ""),

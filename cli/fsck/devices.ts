@@ -197,7 +197,7 @@ export class NotedWrites extends WrappedDevice {
 
   readonly #block: BlockDevice;
 
-  constructor(block: BlockDevice) {
+  constructor(block: BlockDevice, private readonly beforeWrite: () => void) {
     super(block);
     this.#block = block;
   }
@@ -212,6 +212,7 @@ export class NotedWrites extends WrappedDevice {
 
   #begin(): void {
     mustHaveItsSize(this.#block);
+    this.beforeWrite();
     this.written = true;
   }
 }

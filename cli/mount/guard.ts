@@ -24,6 +24,7 @@ import { realPath } from "../../fs/sys/paths.ts";
 import { formatAddr, hasAddress, udpSocket } from "../../fs/sys/sockets.ts";
 import { checkFreeSpace, openVolume, readSuperBlock, type Volume } from "../../fs/volume/open.ts";
 import { checkRoots } from "../../fs/volume/preflight.ts";
+import { readRepairMark, removeRepairMark } from "../../fs/volume/repair_mark.ts";
 import type { HostRecords } from "../../fs/sys/host_record.ts";
 import { mountName } from "../../format/mount_name.ts";
 import { presentSlots, previousLeaders, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
@@ -79,6 +80,30 @@ export function checkNotLed(guarded: Guarded, options: MountOptions, records: Ho
       `still run on another host; if it ran on this host, run \`scoutfs fenced --was-here ${meta.name}\`; ` +
       "if its host is off, mount with -o assume_fenced",
   );
+}
+
+/**
+ * Throws EBUSY if fsck is changing the volume, or was interrupted while it did. `assume_fenced`
+ * removes the mark instead, so that a volume which fsck cannot finish can still be salvaged.
+ */
+export function checkNotRepaired({ data, volume }: Guarded, options: MountOptions): void {
+  const mark = readRepairMark(data);
+  if (mark?.fsid !== volume.fsid) return;
+  if (!options.assumeFenced) {
+    throw new FsError(
+      EBUSY,
+      `${data.name}: fsck on ${
+        printable(mark.host)
+      } is repairing this volume: wait for it; if it ` +
+        "was interrupted, run it again, or mount the volume as it is with -o assume_fenced",
+    );
+  }
+  const device = openDevice(data.name, { write: true });
+  try {
+    removeRepairMark(device);
+  } finally {
+    device.close();
+  }
 }
 
 /** Returns whether the volume has only one quorum slot, so that no other member could lead. */

@@ -16,7 +16,14 @@ import { readSuperBlock } from "../../fs/volume/open.ts";
 import { FenceDirectory } from "../../net/fencing/agents.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
 import { checkSlots, slotsOf } from "../../net/quorum/blocks.ts";
-import { checkCanBind, checkNotLed, findOwnSlot, hasOneSlot, openGuarded } from "./guard.ts";
+import {
+  checkCanBind,
+  checkNotLed,
+  checkNotRepaired,
+  findOwnSlot,
+  hasOneSlot,
+  openGuarded,
+} from "./guard.ts";
 import { keyFilePath } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import { ownSlot } from "./own_slot.ts";
@@ -53,6 +60,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
     if (options.assumeFenced && evidenceOfUse(guarded.meta).length > 0) {
       await refuseIfWritten(guarded.meta, "mount without assume_fenced, or switch that host off");
     }
+    checkNotRepaired(guarded, options);
     const keys = await keysForMount(guarded, options);
     const records = new HostRecords(stateDir(), fsid);
     sweepDead(runtimeDir());

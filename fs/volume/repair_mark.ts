@@ -1,0 +1,58 @@
+/**
+ * Keeps other hosts from mounting a volume while fsck changes it (format/repair_mark.ts). fsck sets
+ * the mark before its first write, so a run that finds nothing to repair writes nothing. A mount
+ * that comes earlier makes fsck stop instead (fs/repair/supers/fixed_area.ts).
+ *
+ * Invariants:
+ * - A bad sector under the mark stops neither a repair nor a mount, since nothing could cure that.
+ *   `FixedArea` still protects the volume then.
+ * - The mark is written only to a data device whose super block shows that it is the volume's.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import {
+  decodeRepairMark,
+  encodeRepairMark,
+  REPAIR_MARK_OFFSET,
+} from "../../format/repair_mark.ts";
+import type { Device } from "../io/device.ts";
+import { DeviceError, FsError } from "../io/errors.ts";
+import { readSuperBlock } from "./open.ts";
+
+export function readRepairMark(data: Device): ReturnType<typeof decodeRepairMark> {
+  const block = data.allocBuffer(SM_SIZE);
+  try {
+    data.read(block, REPAIR_MARK_OFFSET);
+  } catch (e) {
+    if (e instanceof DeviceError) return null;
+    throw e;
+  }
+  return decodeRepairMark(block);
+}
+
+/**
+ * Sets the mark durably. Returns false while a super block is unusable, so that nothing can mount
+ * the volume anyway. Throws DeviceError if the write fails.
+ */
+export function setRepairMark(meta: Device, data: Device, host: string): boolean {
+  let fsid: bigint;
+  try {
+    fsid = readSuperBlock(meta).hdr.fsid;
+    if (readSuperBlock(data).hdr.fsid !== fsid) return false;
+  } catch (e) {
+    if (e instanceof FsError) return false;
+    throw e;
+  }
+  const block = data.allocBuffer(SM_SIZE);
+  encodeRepairMark(block, fsid, host);
+  data.write(block, REPAIR_MARK_OFFSET);
+  data.flush();
+  return true;
+}
+
+/** Removes the mark if there is one, whoever has set it. Throws DeviceError. */
+export function removeRepairMark(data: Device): void {
+  if (readRepairMark(data) === null) return;
+  data.write(data.allocBuffer(SM_SIZE).fill(0), REPAIR_MARK_OFFSET);
+  data.flush();
+}
