@@ -19,6 +19,7 @@ import { DirectoryListing } from "./directory_listing.ts";
 import { compressionOf } from "./compression.ts";
 import { addressOf, fileIdentityOf, filesystemOf, headOf } from "./filesystems.ts";
 import type { PackedSource, StreamOptions } from "./packed.ts";
+import { isRootsAlone } from "./privileges.ts";
 import { StreamListing } from "./stream_listing.ts";
 import { isTar } from "./tar_headers.ts";
 import { type Names, TarListing } from "./tar_listing.ts";
@@ -117,7 +118,8 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
   for (const name of paths) {
     await using file = await open(name, TO_READ);
     const stat = await file.stat(), read = file.read.bind(file), path = relative(directory, name);
-    await listing.add({ name, path, ...await identityOf(file, stat), size: stat.size, read });
+    const { size } = stat, isTrusted = isRootsAlone(stat);
+    await listing.add({ name, path, ...await identityOf(file, stat), size, isTrusted, read });
   }
   stack.move();
   return listing;
@@ -125,6 +127,7 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], options: 
 
 interface GivenFile extends Pick<PackedSource, "name" | "identity"> {
   readonly size: number;
+  readonly isTrusted: boolean;
   readonly format: "plain" | "compressed" | "zip";
 }
 
@@ -134,7 +137,7 @@ async function lookAt(name: string): Promise<GivenFile> {
   const format = await formatOf(name, block.subarray(0, await file.read(block, 0)));
   const { identity, isInoMadeUp, head = "" } = await identityOf(file, stat);
   const lasting = isInoMadeUp ? `${withoutIno(identity)} ${head}` : identity;
-  return { name, identity: lasting, size: stat.size, format };
+  return { name, identity: lasting, size: stat.size, isTrusted: isRootsAlone(stat), format };
 }
 
 async function formatOf(path: string, head: Uint8Array): Promise<GivenFile["format"]> {
@@ -154,8 +157,11 @@ async function changedAmong(files: readonly GivenFile[]): Promise<string[]> {
   return changed;
 }
 
-async function* chunksOf(path: string): AsyncIterable<Uint8Array> {
-  await using file = await open(path, TO_READ);
+async function* chunksOf({ name, isTrusted }: GivenFile): AsyncIterable<Uint8Array> {
+  await using file = await open(name, TO_READ);
+  if (isTrusted && !isRootsAlone(await file.stat())) {
+    throw new FsError(EINVAL, "it has changed hands during the import");
+  }
   for (let at = 0;;) {
     const chunk = new Uint8Array(READ_BYTES), length = await file.read(chunk, at);
     if (length === 0) return;
@@ -177,7 +183,7 @@ async function listPacked(
     await listing.add(
       format === "zip"
         ? new (await import("./zip.ts")).ZipFile(name, identity, env, options)
-        : new TarStream({ ...file, isFirst, chunks: () => chunksOf(name) }, env, options),
+        : new TarStream({ ...file, isFirst, chunks: () => chunksOf(file) }, env, options),
     );
   }
   stack.move();
@@ -205,8 +211,13 @@ export async function listPipe(
   };
   await using stack = new AsyncDisposableStack();
   const listing = stack.use(new StreamListing(names, env, true));
+  // A pipe has no owner to go by, and root has chosen the program that writes to it.
   await listing.add(
-    new TarStream({ name, identity, size: null, isFirst: true, chunks }, env, options),
+    new TarStream(
+      { name, identity, size: null, isFirst: true, isTrusted: true, chunks },
+      env,
+      options,
+    ),
   );
   stack.move();
   return listing;

@@ -24,6 +24,7 @@ import type {
 } from "../../base/import_source.ts";
 import { escaped, Tables, unescaped } from "../../base/tables.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
+import { asAllowed } from "./privileges.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
 import { timeText } from "./filesystems.ts";
 import { lacksEnd, requireEnd } from "./tar_end.ts";
@@ -33,6 +34,8 @@ import { isTar, readHeader, type ReadTar, type TarHeader } from "./tar_headers.t
 export interface TarFile extends SourceLocation {
   /** The file's name in messages. */
   readonly name: string;
+  /** Whether its members may bring privileges (privileges.ts). */
+  readonly isTrusted: boolean;
   /** Fills `into`, up to the end of the file; returns the bytes read. */
   read(into: Uint8Array, offset: number): Promise<number>;
 }
@@ -237,7 +240,8 @@ export class TarListing extends NamedListing implements SourceListing {
 
   #member(file: TarFile, header: TarHeader, start: number): number {
     const { path, identity, isInoMadeUp, head } = file;
-    const entry = entryOf(header, this.idOf), type = entry.mode & S_IFMT, { size, at } = header;
+    const entry = asAllowed(entryOf(header, this.idOf), file.isTrusted);
+    const type = entry.mode & S_IFMT, { size, at } = header;
     const place = header.ranges === null ? { at } : { member: start };
     const location = type === S_IFREG
       ? { path, identity, isInoMadeUp, head, size, ...place }

@@ -27,6 +27,7 @@ import {
   type StreamOptions,
 } from "./packed.ts";
 import { lacksEnd, requireEnd } from "./tar_end.ts";
+import { asAllowed } from "./privileges.ts";
 import { entryOf } from "./tar_entries.ts";
 import { isTar, type TarHeader } from "./tar_headers.ts";
 import { IncrementalDumpError, membersOf, noTarFile } from "./tar_listing.ts";
@@ -38,6 +39,8 @@ export interface Stream extends Pick<PackedSource, "name" | "identity"> {
   readonly size: number | null;
   /** True if no other file of the source comes before this stream. */
   readonly isFirst: boolean;
+  /** Whether its members may bring privileges (privileges.ts). */
+  readonly isTrusted: boolean;
   /** Each chunk has its own buffer, so the caller may keep parts of it. */
   chunks(): AsyncIterable<Uint8Array>;
 }
@@ -181,7 +184,8 @@ export class TarStream implements PackedSource {
       }
     }
     try {
-      return { fields: entryOf(header, this.options.idOf), at, size, ranges, chunks };
+      const fields = asAllowed(entryOf(header, this.options.idOf), this.stream.isTrusted);
+      return { fields, at, size, ranges, chunks };
     } catch (e) {
       return { where: `${this.name}: ${name}`, name, problem: rethrowIfFatal(e).message };
     }

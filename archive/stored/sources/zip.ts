@@ -25,6 +25,7 @@ import {
   type PackedSource,
   type StreamOptions,
 } from "./packed.ts";
+import { asAllowed, isRootsAlone } from "./privileges.ts";
 import { asDamage, dataOf, fieldsOf, hasCodePage, nameOf } from "./zip_entries.ts";
 
 // Use small chunks, because a chunk is unpacked into memory at once, and can grow a thousandfold.
@@ -82,10 +83,11 @@ class FileReader extends zip.Reader<LiveFile> implements AsyncDisposable {
 
   static async open(path: string): Promise<FileReader> {
     const file = new LiveFile(await SOURCE_CALLS.openToList(path, TO_READ));
-    return Object.assign(new FileReader(file), { size: (await file.stat()).size });
+    const stat = await file.stat();
+    return Object.assign(new FileReader(file, isRootsAlone(stat)), { size: stat.size });
   }
 
-  private constructor(private readonly file: LiveFile) {
+  private constructor(private readonly file: LiveFile, readonly isTrusted: boolean) {
     super(file);
   }
 
@@ -147,9 +149,8 @@ export class ZipFile implements PackedSource {
       phase.count++;
       const name = nameOf(entry), { offset: at, uncompressedSize: size } = entry;
       const problem = (problem: string) => ({ where: `${this.name}: ${name}`, name, problem });
-      const fields = await readLocalHeader(entry).then(() => fieldsOf(entry, file)).catch(
-        rethrowIfFatal,
-      );
+      const fields = await readLocalHeader(entry).then(() => fieldsOf(entry, file))
+        .then((fields) => asAllowed(fields, file.isTrusted)).catch(rethrowIfFatal);
       const end = (entry.localDirectory?.dataOffset ?? at) + entry.compressedSize;
       tables.run("INSERT INTO spans VALUES(?, ?)", at, end);
       if (fields instanceof FsError) {

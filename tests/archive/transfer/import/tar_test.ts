@@ -198,7 +198,8 @@ Deno.test("whatever a tar file holds, its members lie within it and within their
       env,
       () => 1,
     );
-    await listing.add({ name: "t", path: "t", identity: "", size, read }).catch((e: unknown) => {
+    const tar = { name: "t", path: "t", identity: "", size, isTrusted: true, read };
+    await listing.add(tar).catch((e: unknown) => {
       assert.ok(e instanceof FsError && e.errno === EINVAL, e as Error);
       seen.refused++;
     });
@@ -334,5 +335,32 @@ with T.open("x.tar", "w") as tar:
   assert.deepEqual(nodes.map(({ mode }) => mode & 0o7777), [0o700, 0o700, 0o600]);
   for (const name of ["d/f", "owner", "nfs"]) {
     assert.equal(rig.disk.read(rig.ino(`in/${name}`))[0], 0x78);
+  }
+});
+
+Deno.test("a packed file that a user can write brings no privileges, until root takes it over", async () => {
+  for (const source of ["x.tar", "x.tgz", "x.zip"]) {
+    for (const spoil of ["chown 1234", "chmod g+w"]) {
+      using rig = await ImportRig.begin();
+      rig.sh(`mkdir -p src/shared; cd src; echo x | tee shell ping plain; mknod disk b 8 0
+        chmod 6755 shell; chmod 2775 shared
+        setfattr -n security.capability -v 0x0100000200200000000000000000000000000000 ping
+        tar --xattrs --xattrs-include='*' -cf ../x.tar *; zip -q ../x.zip shell plain shared
+        cd ..; gzip <x.tar >x.tgz; ${spoil} ${source}`);
+      const privileged = () =>
+        [...rig.disk.tree()].filter(([, { mode, rdev, xattrs }]) =>
+          (mode & 0o6000) !== 0 || rdev !== 0 || xattrs.has("security.capability")
+        ).map(([path]) => path.slice("in/".length)).sort();
+      const all = source === "x.zip" ? ["shell"] : ["disk", "ping", "shell"];
+      const problems = await rig.import(source);
+      assert.deepEqual(
+        problems.map((line) => /(\w+): [^:]*others than root/.exec(line)?.[1]).sort(),
+        all,
+      );
+      assert.deepEqual(privileged(), ["shared"]);
+      rig.sh(`chown root ${source}; chmod go-w ${source}`);
+      assert.deepEqual(await rig.import(source), []);
+      assert.deepEqual(privileged(), [...all, "shared"].sort());
+    }
   }
 });
