@@ -14,13 +14,7 @@ import { isProblemCode, type ProblemCode, PROBLEMS } from "../fs/check/problems.
 import { TempFile } from "../fs/check/collect/temp_file.ts";
 import { FixedArea } from "../fs/repair/supers/fixed_area.ts";
 import { repairVolume } from "../fs/repair/repair.ts";
-import {
-  applyUndo,
-  UndoDevice,
-  UndoFile,
-  type UndoFiles,
-  undoIdentity,
-} from "../fs/repair/undo.ts";
+import { applyUndo } from "../fs/repair/undo.ts";
 import type { Device } from "../fs/io/device.ts";
 import { EINVAL } from "../format/errno.ts";
 import { DeviceError, FsError } from "../fs/io/errors.ts";
@@ -38,13 +32,14 @@ import { type DevicePair, devicesOf } from "./fsck/fstab.ts";
 import { REPAIRED } from "./fsck/interrupt_state.ts";
 import { Interrupt } from "./fsck/interrupt.ts";
 import { KeepOut, refuseOthersRepair } from "./fsck/keep_out.ts";
+import { RepairUndo, UNDO_FILES } from "./fsck/undo_file.ts";
 import { liveRecords, recordAt } from "../fs/live/mount_records.ts";
 import { controlDir, serverState } from "./mount/control_tree.ts";
 import { printLine } from "./terminal/output.ts";
 import { refuseIfWritten } from "./terminal/other_writers.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
 import { formatSize } from "./terminal/sizes.ts";
-import { createFile, removeFile, resolvePath, runtimePath } from "../fs/sys/paths.ts";
+import { resolvePath, runtimePath } from "../fs/sys/paths.ts";
 import { passReservationsOfUnused } from "./terminal/devices.ts";
 
 const CREW_WORKER = new URL("./fsck/crew_worker.ts", import.meta.url);
@@ -57,7 +52,8 @@ const MAX_WORKERS = 64;
 
 interface FsckOptions {
   readonly mode: Mode;
-  readonly undo: string | undefined;
+  /** The path of the undo file, or false for --no-undo. */
+  readonly undo: string | false | undefined;
   readonly force: boolean;
   readonly json: boolean;
   readonly verbose: boolean;
@@ -82,7 +78,11 @@ export const command: CommandSpec = {
       .option("-n, --no-changes", "only report, change nothing (the default without a terminal)")
       .option("-p, --preen", "repair what can be repaired without loss, if nothing else is wrong")
       .option("-y, --yes", "repair everything that can be repaired, even if that loses information")
-      .option("--undo <file>", "save what the repair overwrites in a new file")
+      .option(
+        "--undo <file>",
+        "save what the repair overwrites in a new file (default, except for -p: one in /var/lib/scoutfs/undo)",
+      )
+      .option("--no-undo", "repair without an undo file")
       .option("--undo-apply <file>", "undo the repair that wrote this undo file")
       .option(
         "-f, --force",
@@ -124,7 +124,7 @@ interface Arguments {
   readonly changes?: boolean | undefined;
   readonly preen?: true | undefined;
   readonly yes?: true | undefined;
-  readonly undo?: string | undefined;
+  readonly undo?: string | false | undefined;
   readonly undoApply?: string | undefined;
   readonly force?: true | undefined;
   readonly quorumSlot?: string[] | undefined;
@@ -150,10 +150,10 @@ function optionsOf(metaPath: string | undefined, o: Arguments): FsckOptions {
       "--online takes only a mountpoint, and cannot be combined with -p or -y",
     );
   }
-  if (o.undo !== undefined && (mode === "report" || online !== undefined)) {
+  if (typeof o.undo === "string" && (mode === "report" || online !== undefined)) {
     throw new UsageError("--undo needs a repair: -p, -y, or a terminal on which to ask");
   }
-  if (undoApply !== undefined && o.undo !== undefined) {
+  if (undoApply !== undefined && typeof o.undo === "string") {
     throw new UsageError("--undo cannot be combined with --undo-apply");
   }
   if (undoApply !== undefined && (online !== undefined || o.changes === false)) {
@@ -470,12 +470,6 @@ function noteLossyRepair(recheck: Recheck, show: Display, data: Device): void {
   }
 }
 
-/** Creates and opens undo files, even if their names are not UTF-8. */
-const UNDO_FILES: UndoFiles = {
-  create: (path) => createFile(path, { mustBeNew: true }),
-  reach: runtimePath,
-};
-
 function repair(
   meta: BlockDevice,
   data: BlockDevice,
@@ -485,15 +479,10 @@ function repair(
   help: Help,
   interrupt: Interrupt,
 ): number {
-  const file = o.undo === undefined
-    ? null
-    : new UndoFile(o.undo, undoIdentity(meta, data), UNDO_FILES);
-  // With --undo, each write first saves the old contents, and fails if the undo file cannot be
-  // written.
+  using saved = new RepairUndo(meta, data, o.undo ?? o.mode !== "safe");
   const keepOut = new KeepOut(meta, data, fixed, show);
   const noted = [meta, data].map((dev) => new NotedWrites(dev, keepOut.beforeWrite));
-  const undoable = (index: 0 | 1): Device =>
-    file === null ? noted[index] : new UndoDevice(noted[index], file, index);
+  const undoable = (index: 0 | 1): Device => saved.wrap(noted[index], index);
   const modified = () => noted.some((dev) => dev.written);
   const recheck = new Recheck(meta, data);
   try {
@@ -522,7 +511,7 @@ function repair(
     const repaired = commits > 0 || modified() ? REPAIRED : 0;
     const left = isSound(report) ? 0 : EXIT_PROBLEMS_LEFT;
     const status = repaired | (failed ? EXIT_FAILED : left);
-    const undo = file !== null && file.bytesSaved > 0 ? file.path : null;
+    const { file, path: undo } = saved;
     if (file !== null && file.pagesLost > 0) {
       show.remark(`${file.path} lacks ${file.pagesLost} pages that could not be read`);
     }
@@ -534,13 +523,11 @@ function repair(
     if (!(e instanceof FsError)) throw e;
     show.failure(
       e.message + (modified() ? "; the repair was interrupted, a second run continues it" : ""),
-      file !== null && file.bytesSaved > 0 ? [takeBack(file.path)] : [],
+      saved.path === null ? [] : [takeBack(saved.path)],
     );
     return EXIT_FAILED | (modified() ? REPAIRED : 0);
   } finally {
     keepOut.end();
-    file?.close();
-    if (file !== null && file.bytesSaved === 0) removeFile(file.path);
   }
 }
 

@@ -173,11 +173,14 @@ function recordHead(
 export class UndoDevice extends WrappedDevice {
   readonly #saved = new Set<number>();
 
-  readonly #file: UndoFile;
+  readonly #file: () => UndoFile;
   readonly #index: number;
 
-  /** `index`: 0 for the metadata device, 1 for the data device. */
-  constructor(dev: Device, file: UndoFile, index: number) {
+  /**
+   * `file` is first called at the first write, so it can create the file then. `index` is 0 for the
+   * metadata device, and 1 for the data device.
+   */
+  constructor(dev: Device, file: () => UndoFile, index: number) {
     super(dev);
     this.#file = file;
     this.#index = index;
@@ -185,7 +188,7 @@ export class UndoDevice extends WrappedDevice {
   override write(buf: Uint8Array, off: number): void {
     this.#save(off, buf.length);
     if (off <= SUPER_OFF && off + buf.length >= SUPER_OFF + SM_SIZE) {
-      this.#file.noteSuper(this.#index, crc32c(buf, SUPER_OFF - off, SM_SIZE));
+      this.#file().noteSuper(this.#index, crc32c(buf, SUPER_OFF - off, SM_SIZE));
     }
     this.dev.write(buf, off);
   }
@@ -218,11 +221,11 @@ export class UndoDevice extends WrappedDevice {
     } catch (e) {
       if (!(e instanceof DeviceError)) throw e;
       // An unreadable page cannot be saved, so retry page by page to save its neighbours.
-      if (stop - at === PAGE) this.#file.pagesLost++;
+      if (stop - at === PAGE) this.#file().pagesLost++;
       else for (let page = at; page < stop; page += PAGE) this.#saveRun(page, page + PAGE);
       return;
     }
-    this.#file.save(this.#index, old, at);
+    this.#file().save(this.#index, old, at);
   }
 }
 

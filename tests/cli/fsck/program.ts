@@ -16,9 +16,14 @@ export interface Run {
   readonly err: string;
 }
 
+/** Where the repairs of these tests save their undo files. */
+export const STATE_DIR = Deno.makeTempDirSync({ prefix: "scoutfs-fsck-state-" });
+addEventListener("unload", () => Deno.removeSync(STATE_DIR, { recursive: true }));
+
 export function start(...args: string[]): Deno.ChildProcess {
   return new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", MAIN, "fsck", ...args],
+    env: { SCOUTFS_STATE_DIR: STATE_DIR },
     stdin: "null",
     stdout: "piped",
     stderr: "piped",

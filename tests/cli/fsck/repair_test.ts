@@ -6,17 +6,7 @@ import type { Device } from "../../../fs/io/device.ts";
 import { manifest, smallVolume, Surgeon } from "../../helpers/damage/repair_support.ts";
 import { editSuper, wipe } from "../../helpers/damage/supers_support.ts";
 import { checksumOf, saveImage } from "../../helpers/images.ts";
-
-const MAIN = new URL("../../../scoutfs.ts", import.meta.url).pathname;
-const text = (b: Uint8Array): string => new TextDecoder().decode(b);
-
-async function fsck(...args: string[]): Promise<{ code: number; out: string; err: string }> {
-  const { code, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", MAIN, "fsck", ...args],
-    stdin: "null",
-  }).output();
-  return { code, out: text(stdout), err: text(stderr) };
-}
+import { fsck } from "./program.ts";
 
 Deno.test("fsck: repairs, undoes, and says so with its exit status", async () => {
   const dir = await Deno.makeTempDir();

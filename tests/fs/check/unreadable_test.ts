@@ -99,7 +99,7 @@ Deno.test("unreadable: a page that is overwritten is not saved, its neighbours a
     meta.write(fill(1), 32 * SM_SIZE);
     const dev = withBadPages(meta, [33]);
     const file = new UndoFile(`${dir}/u`, undoIdentity(meta, data));
-    new UndoDevice(dev, file, 0).write(fill(2), 32 * SM_SIZE);
+    new UndoDevice(dev, () => file, 0).write(fill(2), 32 * SM_SIZE);
     file.end();
     file.close();
     assert.equal(file.pagesLost, 1);

@@ -179,8 +179,8 @@ Deno.test("changed meanwhile: a repair is not undone under a mount", async () =>
     const v = await damagedVolume(), before = images(v), path = `${dir}/u`;
     const file = new UndoFile(path, undoIdentity(v.meta, v.data));
     const { after } = repairVolume(
-      new UndoDevice(v.meta, file, 0),
-      new UndoDevice(v.data, file, 1),
+      new UndoDevice(v.meta, () => file, 0),
+      new UndoDevice(v.data, () => file, 1),
       repairOptions(),
     );
     file.end();

@@ -1,4 +1,4 @@
-/** A volume that fsck is changing is refused by mounts, and by fsck on other hosts. */
+/** What protects a volume during a repair: the mark that keeps others out, and the undo file. */
 
 import { adminTest } from "../helpers/admin.ts";
 
@@ -28,4 +28,17 @@ adminTest(
   mark $HOSTNAME; scoutfs fsck -p $META $DATA; up; down
   mark other; scoutfs fsck -p --force $META $DATA; up; down
   mark other; up assume_fenced; down; up; down`,
+);
+
+adminTest(
+  "fsck -y saves an undo file unasked, or writes nothing",
+  String.raw`
+  up; echo text >mnt/f; sync mnt/f
+  pid=$(server); kill -9 $pid; eventually "ended $pid"; umount -l mnt
+  cp --sparse=always $META before; touch state/undo
+  fails 8 'state/undo.*--undo FILE.*--no-undo' scoutfs fsck -y $META $DATA; cmp $META before
+  rm state/undo; fails 1 "--undo-apply $PWD/state/undo/" scoutfs fsck -y $META $DATA
+  scoutfs fsck -y $META $DATA; is "$(stat -c %a state/undo/*)" 600
+  scoutfs fsck --undo-apply state/undo/* $META $DATA; cmp $META before
+  rm -r state/undo; fails 1 '' scoutfs fsck -y --no-undo $META $DATA; test ! -e state/undo`,
 );
