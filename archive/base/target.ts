@@ -141,6 +141,8 @@ export interface Target extends Disposable {
   server?: TargetServer | undefined;
   /** Returns the real paths or addresses of what the target depends on: its objects and its key. */
   locations?(): Promise<string[]>;
+  /** Reads the key file of an encrypted target. Returns null if this host has no such file. */
+  keyFile?(): Promise<{ readonly name: string; readonly bytes: Uint8Array } | null>;
   /**
    * Creates the directory or bucket if necessary, and tests that it returns what was stored and
    * refuses to overwrite an object. A tape target instead checks its drives and chooses a

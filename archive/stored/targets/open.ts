@@ -3,6 +3,9 @@
  * they are configured. Opening a target does no I/O, so it cannot fail.
  */
 
+import { basename } from "node:path";
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import type { TargetSettings } from "../../base/policy/config.ts";
 import {
@@ -13,6 +16,7 @@ import {
 } from "../../base/policy/schema.ts";
 import type { Liveness } from "../../base/liveness.ts";
 import { DirectoryTarget } from "./directory.ts";
+import { errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { EncodedTarget } from "./encoding/target.ts";
 import { inThreads } from "./hashing/hashers.ts";
 import type { S3Target } from "./s3/bucket.ts";
@@ -41,12 +45,23 @@ export function openTarget(
 ): RemovableTarget {
   const target = openEncoded(name, settings, env);
   target.locations = () => locationsOf(settings);
+  const { encrypt } = settings;
+  if (encrypt !== undefined) target.keyFile = () => keyFileAt(encrypt);
   if (!("s3" in settings) || settings.ignore_writes === undefined) return target;
   const unfiltered = openEncoded(name, { ...settings, ignore_writes: undefined }, env);
   const both = new DisposableStack();
   both.use(unfiltered);
   both.defer(target[Symbol.dispose].bind(target));
   return Object.assign(target, { unfiltered, [Symbol.dispose]: () => both.dispose() });
+}
+
+async function keyFileAt(path: string) {
+  try {
+    return { name: basename(await Deno.realPath(path)), bytes: await Deno.readFile(path) };
+  } catch (e) {
+    if (errnoOfCall(e) === ENOENT) return null;
+    throw new FsError(errnoOfCall(e), `${path}: ${reasonOfCall(e)}`);
+  }
 }
 
 async function locationsOf(settings: TargetSettings): Promise<string[]> {

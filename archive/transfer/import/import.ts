@@ -383,6 +383,7 @@ export async function importTree(
   const isExcluded = await exclusionsOf(request.excludes);
   const importer: Importer = new Importer(context, tables, request, sampler, isExcluded);
   await importer.lists.begin();
+  await importer.labels.learnKeys();
   const record = {
     ...{ nr, name, scope, address, to, ended: null, problems: 0, holds: earlier?.holds },
     awaitsList: importer.lists.isEmpty ? earlier?.awaitsList : true as const,

@@ -2,10 +2,12 @@
  * Recognizes a target that lies inside an import's source, and would be deleted with the source.
  * Paths cannot show that, because a bucket or a file server can have many names. So an import
  * records a hash of each label that it finds in the source, and `status` compares these hashes with
- * the labels of the configured targets.
+ * the labels of the configured targets. A target's key is recognized in the same way, among the
+ * files that have the key file's name.
  *
  * Invariants:
  * - Labels are compared as they are stored, so an encrypted target is recognized too.
+ * - Of files with a key's name, only the key's hash is recorded. Others may be guessable secrets.
  * - A label that was found but cannot be read is a problem of the import, even if it is excluded.
  */
 
@@ -29,6 +31,8 @@ const BEGINNINGS = ['{"format":', "age-encryption", "\x5c\x2a\x4d\x18"];
 
 type LabelRow = { readonly path: string; readonly isSeen: number };
 
+const isLabelPath = (path: string): boolean => `/${path}`.endsWith(`/${FIRST_LABEL}`);
+
 const hashOfLabel = (bytes: Uint8Array): string => sha256Of(bytes).slice(0, 16);
 
 /** Returns the hash by which `SourceLabels` knows the target, or null if the label is missing. */
@@ -38,8 +42,17 @@ export async function labelHashOf(target: Target): Promise<string | null> {
   return chunks && hashOfLabel(Buffer.concat(chunks));
 }
 
-/** Collects the labels in a directory tree or a bucket. Paths are relative to the source's root. */
+/** Returns the hash by which `SourceLabels` knows the target's key, or null if it has none. */
+export async function keyHashOf(target: Target): Promise<string | null> {
+  const key = await target.keyFile?.() ?? null;
+  return key && hashOfLabel(key.bytes);
+}
+
+/** Collects the labels and keys in a directory tree or a bucket. Paths are relative to the source's root. */
 export class SourceLabels {
+  readonly #keyNames = new Set<string>();
+  readonly #keyHashes = new Set<string>();
+
   constructor(
     private readonly context: ImportContext,
     private readonly tables: Tables,
@@ -48,20 +61,31 @@ export class SourceLabels {
     tables.define("CREATE TABLE labels(id INTEGER PRIMARY KEY, path TEXT UNIQUE, isSeen)");
   }
 
+  /** Call it before `notice`. */
+  async learnKeys(): Promise<void> {
+    for (const target of this.context.archive.targets.values()) {
+      const key = await target.keyFile?.() ?? null;
+      if (key === null) continue;
+      this.#keyNames.add(key.name);
+      this.#keyHashes.add(hashOfLabel(key.bytes));
+    }
+  }
+
   /**
-   * Records `path` if it is a target's label. A directory source does not list the contents of an
+   * Records `path` if it may be a target's label or key. A directory source does not list the contents of an
    * excluded path, so for such a path this records where a label would be if the path were a
-   * target's root.
+   * target's root, and where a key would be directly in it.
    */
   notice(path: string, isExcluded: boolean): void {
-    const isLabel = `/${path}`.endsWith(`/${FIRST_LABEL}`);
-    if (!isLabel && !(isExcluded && "directory" in this.listing.address)) return;
-    const label = isLabel ? path : join(path, FIRST_LABEL);
-    this.tables.run(
-      "INSERT OR IGNORE INTO labels(path, isSeen) VALUES(?, ?)",
-      escaped(label),
-      +isLabel,
-    );
+    const note = (at: string) =>
+      this.tables.run(
+        "INSERT OR IGNORE INTO labels(path, isSeen) VALUES(?, ?)",
+        escaped(at),
+        +(at === path),
+      );
+    if (isLabelPath(path) || this.#keyNames.has(path.slice(path.lastIndexOf("/") + 1))) note(path);
+    if (!isExcluded || !("directory" in this.listing.address)) return;
+    for (const name of [FIRST_LABEL, ...this.#keyNames]) note(join(path, name));
   }
 
   /** Reads the labels at the noted paths, and returns their hashes. */
@@ -74,7 +98,8 @@ export class SourceLabels {
         const label = await this.#read(path, row.isSeen === 1);
         if (label !== null) hashes.add(hashOfLabel(label));
       } catch (e) {
-        const what = `cannot tell whether ${this.listing.name}/${path} is the label of a target`;
+        const what =
+          `cannot tell whether ${this.listing.name}/${path} is the label or key of a target`;
         this.context.problem(null, `${what}: ${rethrowIfFatal(e).message}`);
       }
     }
@@ -82,7 +107,7 @@ export class SourceLabels {
   }
 
   /**
-   * Returns the contents of the file at `path`, or null if there is no label. `isSeen` is false for a
+   * Returns the contents of the file at `path`, or null if it is neither label nor key. `isSeen` is false for a
    * path below an excluded one.
    */
   async #read(path: string, isSeen: boolean): Promise<Uint8Array | null> {
@@ -95,6 +120,7 @@ export class SourceLabels {
     await using file = await reader.open(location);
     const bytes = Buffer.alloc(location.size);
     await file.read(bytes, 0);
+    if (!isLabelPath(path)) return this.#keyHashes.has(hashOfLabel(bytes)) ? bytes : null;
     const text = bytes.toString("latin1");
     return BEGINNINGS.some((beginning) => text.startsWith(beginning)) ? bytes : null;
   }

@@ -16,7 +16,7 @@ import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { tapesOf } from "../../base/media.ts";
 import type { Target } from "../../base/target.ts";
-import { labelHashOf } from "./labels.ts";
+import { keyHashOf, labelHashOf } from "./labels.ts";
 
 export interface ImportStatus {
   readonly source: string;
@@ -73,8 +73,8 @@ export interface ArchiveSafety {
 export interface TargetTraits {
   /** The result of `Target.locations`. */
   readonly locations: readonly string[];
-  /** The result of `labelHashOf`, or null if it was not needed. */
-  readonly label: string | null;
+  /** The results of `labelHashOf` and `keyHashOf`. Empty if they were not needed. */
+  readonly hashes: readonly (string | null)[];
 }
 
 /** The volume's current records and totals for one import. */
@@ -105,8 +105,8 @@ function accountOf({ account, holds, address, scope }: ImportRecord): ImportBala
 const contains = (dir: string, path: string): boolean => dir === "/" || isWithin(path, dir);
 const overlap = (a: string, b: string): boolean => contains(a, b) || contains(b, a);
 
-const holds = ({ name, labels = [] }: ImportRecord, { locations, label }: TargetTraits): boolean =>
-  locations.some((one) => contains(name, one)) || label !== null && labels.includes(label);
+const holds = ({ name, labels = [] }: ImportRecord, { locations, hashes }: TargetTraits): boolean =>
+  locations.some((one) => contains(name, one)) || labels.some((one) => hashes.includes(one));
 
 /**
  * Gathers the targets' traits. Returns null if a target cannot give its label. Labels are read only
@@ -119,8 +119,10 @@ export async function targetTraits(
   const needsLabels = imports.some(({ record }) => record.labels?.length);
   const traitsOf = async (target: Target) => {
     const isTape = tapesOf(target) !== null || target instanceof ElsewhereTarget;
-    const label = needsLabels && !isTape ? await labelHashOf(target) : null;
-    return { locations: await target.locations?.() ?? [], label };
+    const hashes = needsLabels
+      ? [isTape ? null : await labelHashOf(target), await keyHashOf(target)]
+      : [];
+    return { locations: await target.locations?.() ?? [], hashes };
   };
   if (imports.length === 0) return [];
   return await Promise.all(targets.values().map(traitsOf)).catch((e) => rethrowIfFatal(e) && null);

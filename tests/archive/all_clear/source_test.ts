@@ -158,6 +158,35 @@ allClear<Case>("the source can go", test, {
         assert.equal(await needsWith(Uint8Array.of(...label, 10)), "can go");
       },
     ),
+    ...each(
+      ["", "/etc", "*.key"],
+      "it holds a key under another path, excluding",
+      async (rig, pattern) => {
+        const { dir } = rig.place, options = { excludes: pattern ? [pattern] : [] };
+        rig.sh(
+          `mkdir -p share src/etc src/other/a.key; echo secret >share/a.key; ln -s share/a.key link
+        echo another >src/a.key; ln -s nowhere src/other/a.key/a.key`,
+        );
+        const text =
+          `mount = "/mnt/vol"\n[target.a]\ndirectory = "${dir}/x"\nencrypt = "${dir}/link"`;
+        const { targets } = parseConfig("archive.toml", new TextEncoder().encode(text), () => null);
+        using real = openTarget("a", targets.get("a")!, { ...rig.env(), runtimeDir: dir });
+        const env = rig.env.bind(rig);
+        rig.env = (...given) => {
+          const made = env(...given);
+          Object.assign(made.targets.get("a")!, { keyFile: real.keyFile });
+          return made;
+        };
+        const needsAfter = async (script: string) => {
+          rig.sh(script);
+          for (const _ of [1, 2]) await rig.import("src", options).then(() => delay(30));
+          await rig.once();
+          return await rig.needsAfterRepeat("src", options);
+        };
+        assert.equal(await needsAfter("cp share/a.key src/etc"), "holds_target");
+        assert.equal(await needsAfter("rm src/etc/a.key"), "can go");
+      },
+    ),
     async "a bucket holds an encrypted target under another name"(rig) {
       await using s3 = new FaultyS3();
       rig.sh("age-keygen -o key 2>/dev/null");
