@@ -11,7 +11,7 @@ import {
   type RequestedFile,
   type RequestStatus,
 } from "../../archive/service/requests/api.ts";
-import { lapseOf, readinessOf } from "../../archive/service/requests/readiness.ts";
+import { doubtOf, lapseOf, readinessOf } from "../../archive/service/requests/readiness.ts";
 import { isDirectory, isFile } from "../../archive/stored/state/inodes.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { jsonText } from "../../format/text.ts";
@@ -214,9 +214,10 @@ async function whenAgentRuns(
 async function stageNow(
   report: Report,
   { requests, patiently }: Reached,
-  { id, keepMs }: RequestStatus,
+  status: RequestStatus,
   outcomes: Outcomes,
 ): Promise<void> {
+  const { id, keepMs } = status;
   await follow(report, requests, id);
   let unchecked = 0;
   for await (const file of patiently.files(id)) {
@@ -227,8 +228,9 @@ async function stageNow(
     const result = state !== "online" ? "failed" : wasOnline ? "already" : "done";
     outcomes.add({ ino, path, bytes, result, reason: state === "online" ? null : reason ?? state });
   }
-  if (keepMs === 0) await patiently.forget(id);
-  else warnOfUnchecked(report, unchecked);
+  if (keepMs === 0) return await patiently.forget(id);
+  const doubt = doubtOf(status, unchecked);
+  if (doubt !== null) report.problem(doubt);
 }
 
 /** Shows the progress of a request until it is over. */
@@ -279,19 +281,10 @@ export async function showRequests(
 export async function wait(report: Report, id: string, options: ServerOption): Promise<void> {
   await using connection = await reach(report, options);
   await follow(report, connection.requests, id);
-  const { status, shortfall, unchecked } = await readinessOf(patient(connection.requests), id);
+  const { status, shortfall } = await readinessOf(patient(connection.requests), id);
   report.result(requestJson(status), ...requestLines(status));
   warnOfSkipped(report, status);
-  warnOfUnchecked(report, unchecked);
   if (shortfall !== null) report.problem(shortfall);
-}
-
-function warnOfUnchecked(report: Report, files: number): void {
-  if (files === 0) return;
-  report.note(
-    `warning: staged files were not found by their paths, and may be offline or removed (${files}): ` +
-      "upgrade the agent or server, since version 0.3 does not check them",
-  );
 }
 
 /**

@@ -90,9 +90,14 @@ export interface RequestStatus {
   readonly asked: RequestAmount;
   /**
    * The numbers of directories and of symbolic links that the request has skipped instead of
-   * following them. Absent if it has skipped none.
+   * following them. Absent if it has skipped none. If the request holds its files, `missed` counts
+   * those of them that lead to other files of the volume.
    */
-  readonly skipped?: { readonly directories: number; readonly links: number };
+  readonly skipped?: {
+    readonly directories: number;
+    readonly links: number;
+    readonly missed?: number;
+  };
   readonly online: RequestAmount;
   readonly failed: RequestAmount;
   /** The first few failures. `Requests.files` reports all of them. */

@@ -17,6 +17,7 @@ import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import { type RequestDemand, spaceToHold } from "./limits.ts";
 import { NewList } from "./list.ts";
+import { type FollowPaths, Skipped } from "./skipped.ts";
 import { rightsOf } from "../../stored/state/rights.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import { PackPositions } from "../../transfer/stage/by_position.ts";
@@ -38,7 +39,6 @@ export interface GatheredPath {
 export class Gathering {
   readonly list = new NewList();
   readonly asked = { files: 0, bytes: 0 };
-  readonly skipped = { directories: 0, links: 0 };
   /** The files and bytes that must be fetched from the targets. */
   readonly offline = { files: 0, bytes: 0 };
   readonly demand = { files: 0, offlineFiles: 0, space: 0 } satisfies RequestDemand;
@@ -48,6 +48,7 @@ export class Gathering {
    */
   readonly places: number[] = [];
   readonly #packs = new PackPositions();
+  readonly #skipped: Skipped;
   readonly #seen = new InodeSet();
   readonly #dirs: { ino: number; shown: string }[] = [];
 
@@ -57,7 +58,15 @@ export class Gathering {
     private readonly viewer: Viewer,
     private readonly options: { readonly recursive: boolean; readonly deviceBytes: number },
     private readonly check: (demand: RequestDemand) => Promise<void>,
-  ) {}
+  ) {
+    this.#skipped = new Skipped(archive, options.recursive);
+  }
+
+  /** Call it after the last `add`. Without `follow`, it does not find out what was missed. */
+  async skipped(follow?: FollowPaths) {
+    const missed = follow && await this.#skipped.countMissed(this.#seen, follow);
+    return { ...this.#skipped.counts, ...missed ? { missed } : {} };
+  }
 
   /** Adds the paths to the list. In a recursive request, also adds all files below directories. */
   async add(named: readonly GatheredPath[]): Promise<void> {
@@ -95,8 +104,7 @@ export class Gathering {
       const { ino, size, offlineBlocks } = found, isNew = !this.#seen.has(ino);
       this.#seen.add(ino);
       if (isDirectory(found) && isNew && this.options.recursive) this.#dirs.push({ ino, shown });
-      if (isDirectory(found) && !this.options.recursive) this.skipped.directories++;
-      if (found.target !== null) this.skipped.links++;
+      this.#skipped.note(shown, found);
       // List every path that the user has given, even if two of them lead to the same file. But
       // skip a file that was found below a directory if it is already listed.
       if (!isFile(found) || (!isNew && areBelow)) continue;

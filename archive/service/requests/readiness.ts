@@ -4,7 +4,7 @@
  *
  * Invariant: the request's record shows only which files came online at some time, so each of these
  * is checked again. The request is ready only if it has at least one file, and all its files are
- * online and held now.
+ * online and held now. Nor is it ready if it has skipped a link or directory that leads to others.
  */
 
 import type { RequestedFile, Requests, RequestStatus } from "./api.ts";
@@ -28,11 +28,21 @@ export interface Readiness {
   readonly status: RequestStatus;
   /** Why the job cannot start; null if it can. */
   readonly shortfall: string | null;
-  /**
-   * The number of files that count as online without a check, because the agent or server is of
-   * version 0.3 and reports only that they were staged.
-   */
-  readonly unchecked: number;
+}
+
+/**
+ * Returns why a job may find offline files although no file of the request has failed, or null.
+ * `unchecked` counts the files of which an agent or server of version 0.3 reports only that they
+ * were staged.
+ */
+export function doubtOf({ skipped }: RequestStatus, unchecked: number): string | null {
+  if (skipped?.missed) {
+    return `skipped links or directories lead to files that were not staged (${skipped.missed}): ` +
+      "give --files-from the output of `find -L DIRECTORY -type f`";
+  }
+  if (unchecked === 0) return null;
+  return `staged files were not found by their paths, and may be offline or removed (${unchecked}): ` +
+    "upgrade the agent or server, since version 0.3 does not check them";
 }
 
 function recordedShortfall({ id, state, asked, failed, keepMs }: RequestStatus): string | null {
@@ -73,5 +83,5 @@ export async function readinessOf(requests: Requests, id: string): Promise<Readi
   if (online.files !== asked.files) {
     shortfall ??= `${asked.files - online.files} of ${asked.files} files were cancelled or removed`;
   }
-  return { status, shortfall, unchecked };
+  return { status, shortfall: shortfall ?? doubtOf(recorded, unchecked) };
 }

@@ -34,6 +34,7 @@ import {
   REQUESTS_FOLDER,
 } from "../../stored/state/requests.ts";
 import { type GatheredPath, Gathering } from "./gather.ts";
+import type { FollowPaths } from "./skipped.ts";
 import { hasDeferred, removeHolds } from "./holds.ts";
 import {
   countRefusal,
@@ -87,6 +88,8 @@ export interface OwnedRequest extends AsyncDisposable {
 }
 
 export interface GatherOptions {
+  /** Set if a job relies on the request, which must then know whether skipped links matter. */
+  readonly follow?: FollowPaths | undefined;
   readonly recursive: boolean;
   readonly keepMs: number;
   /** Called with the number of files found so far. It can throw to refuse the request. */
@@ -98,7 +101,7 @@ export async function gather(
   archive: Archive,
   viewer: Viewer,
   batches: AsyncIterable<readonly GatheredPath[]>,
-  { recursive, keepMs, onFound }: GatherOptions,
+  { recursive, keepMs, onFound, follow }: GatherOptions,
 ) {
   const { uid } = viewer, { mostKeepMs } = archive.policy.requests;
   if (!(Number.isSafeInteger(keepMs) && keepMs >= 0 && keepMs <= mostKeepMs)) {
@@ -120,7 +123,8 @@ export async function gather(
   };
   const gathering = new Gathering(archive, viewer, { recursive, deviceBytes }, check);
   for await (const named of batches) await gathering.add(named);
-  const { list, asked, skipped, offline, demand, places } = gathering;
+  const { list, asked, offline, demand, places } = gathering;
+  const skipped = await gathering.skipped(follow);
   const checkAgain = () => check(demand, demand);
   return { uid, keepMs, list, asked, skipped, offline, demand, places, checkAgain };
 }

@@ -105,6 +105,9 @@ export class VolumeRequests implements Requests {
       recursive,
       keepMs,
       onFound: this.onFound,
+      follow: keepMs === 0
+        ? undefined
+        : (paths) => resolvePaths(archive, viewer, this.mount, paths.map((path) => ({ path }))),
     });
     await using request = await createRequest(archive, gathered);
     await request.handOver();

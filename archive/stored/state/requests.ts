@@ -39,9 +39,13 @@ export interface RequestHead {
   readonly asked: Amount;
   /**
    * The numbers of directories and symbolic links in the request that were skipped. Absent if there
-   * were none.
+   * were none. `missed` of them lead to files that the request lacks (requests/skipped.ts).
    */
-  readonly skipped?: { readonly directories: number; readonly links: number };
+  readonly skipped?: {
+    readonly directories: number;
+    readonly links: number;
+    readonly missed?: number;
+  };
   /** True if the request's files count against the limits on space for requests. */
   readonly hasShare: boolean;
   /** The number of parts into which the request's list of files is divided. */

@@ -30,7 +30,7 @@ allClear<Case>("wait: done", (title, body) => Deno.test(title, async () => body(
   nothing: {
     async "a list has only a directory"({ user, done, said }) {
       const { id, skipped } = await user.submit([{ path: "in", isListed: true }]);
-      assert.deepEqual(skipped, { directories: 1, links: 0 });
+      assert.deepEqual(skipped, { directories: 1, links: 0, missed: 1 });
       assert.match(await said(await done(id)), /has no files/);
     },
   },
@@ -38,6 +38,33 @@ allClear<Case>("wait: done", (title, body) => Deno.test(title, async () => body(
     async "a tree has a link beside its files"({ disk, user, ready }) {
       disk.create(disk.at("in/link"), { mode: S_IFLNK | 0o777, target: "../elsewhere" });
       assert.deepEqual((await user.status(await ready())).skipped, { directories: 0, links: 1 });
+    },
+    async "a link leads to a file of the request, or to another"(
+      { rig, disk, user, done, said, ready },
+    ) {
+      const link = (name: string, target: string) =>
+        disk.create(disk.at(name), { mode: S_IFLNK | 0o777, target });
+      link("in/near", "one");
+      link("in/self", ".");
+      link("in/python", "/usr/bin/python3");
+      await ready();
+      rig.file("out/three");
+      link("in/file", "../out/three");
+      link("in/tree", "../out");
+      assert.match(await said(await done(await user.ask(["in"]))), /were not staged \(2\)/);
+    },
+    async "a list has a directory beside other files, or beside its own"(
+      { rig, disk, user, done, said },
+    ) {
+      rig.file("out/three");
+      disk.put("links/gone", new Uint8Array());
+      disk.create(disk.at("links/three"), { mode: S_IFLNK | 0o777, target: "../out/three" });
+      const saidOf = async (...paths: string[]) =>
+        await said(
+          await done((await user.submit(paths.map((path) => ({ path, isListed: true })))).id),
+        );
+      assert.match(await saidOf("in/one", "out"), /were not staged \(1\)/);
+      assert.equal(await saidOf("", "in/", "in/one", "links", "links/three"), "ready");
     },
     async "another file takes the name"({ rig, disk, said, ready }) {
       const id = await ready();

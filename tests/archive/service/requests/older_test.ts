@@ -55,7 +55,7 @@ if (Deno.env.get("SCOUTFS_LONG") === "1") {
   waits=("here wait $absolute" "here wait $relative" "remote wait $absolute")
   waits+=("remote wait $(remote stage --detach -r in)")
   for i in 0 1 2 3; do ${"${waits[i]}"} 2>notes; is "$(grep warning notes || true)" ''; done
-  fails 0 'not found by their paths.*\(2\)' remote wait $relative
+  fails 1 'not found by their paths.*\(2\)' remote wait $relative
   archive release --force $MNT/in/a
   for i in 0 1 2 3; do fails 1 'a: it has since been released' ${"${waits[i]}"}; done
   kill $server; wait $server; stop_agent; down
