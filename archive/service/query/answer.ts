@@ -30,6 +30,11 @@ const S_ISGID = 0o2000;
 
 type Of<Kind> = Extract<Question, { kind: Kind }>;
 
+/** Call it after the replies, so that the user gets what is known, but no all-clear. */
+function requireNoDoubt(doubt: string | null): void {
+  if (doubt !== null) throw new FsError(EIO, `the answer may be wrong: ${doubt}`);
+}
+
 function ofPresent(archive: Archive, viewer: Viewer, question: Of<"find" | "du">, send: Send) {
   const { path } = question;
   const filter = "filter" in question ? question.filter : {};
@@ -38,11 +43,12 @@ function ofPresent(archive: Archive, viewer: Viewer, question: Of<"find" | "du">
     viewer,
     ...withLiveAccessTimes(archive.volume, filter, send),
   );
-  return withTree(archive, async (tree) => {
+  return withTree(archive, async (tree, doubt) => {
     const view = new TreeView(tree, viewer, archive.home.ino), { asOf } = tree.state;
     if (question.kind === "du") await du(view, path, question.by, archive.clock.now(), send);
     else await find(view, path, matcher);
     await matcher.flush();
+    requireNoDoubt(doubt);
     return asOf!;
   });
 }
@@ -71,7 +77,7 @@ async function ofPast(
  * other people's files.
  */
 async function ofQuotas(archive: Archive, viewer: Viewer, path: string, send: Send) {
-  const { uid, gids } = viewer, { states, asOf } = await quotaStates(archive);
+  const { uid, gids } = viewer, { states, asOf, doubt } = await quotaStates(archive);
   const [found] = await resolvePaths(archive, viewer, "/", [{ path }]);
   const here = found instanceof FsError ? null : found;
   const groups = here !== null && here.mode & S_ISGID ? [...gids, here.gid] : gids;
@@ -83,6 +89,7 @@ async function ofQuotas(archive: Archive, viewer: Viewer, path: string, send: Se
     if (uid === 0 || kind === "user" && id === `${uid}`) await send({ quota: state });
     else if (isShared) await send({ quota: { kind, id, limits, used: null, reached } });
   }
+  requireNoDoubt(doubt);
   return asOf;
 }
 

@@ -38,16 +38,17 @@ async function isFarBehind({ volume }: Archive, { state }: TreeIndex): Promise<b
 /**
  * Brings the index up to date, and passes it to `use`. If the update meets damage, it logs one line
  * and rebuilds the index. If `use` meets damage, the call fails, and the next call rebuilds the
- * index. With `ifCheap`, the call fails with EAGAIN if the update would take long.
+ * index. With `ifCheap`, the call fails with EAGAIN if the update would take long. `doubt` is the
+ * result of `updateTree`.
  */
 export async function withTree<T>(
   archive: Archive,
-  use: (tree: TreeIndex) => T | Promise<T>,
+  use: (tree: TreeIndex, doubt: string | null) => T | Promise<T>,
   { ifCheap = false } = {},
 ): Promise<T> {
   const source = `${archive.volume.fsid} ${await archive.home.get("era")}`;
   using kept = new Kept(archive, treeIndexName(archive.id), (db) => new TreeIndex(db, source));
-  await kept.repairing(async () => {
+  const doubt = await kept.repairing(async () => {
     const tree = kept.index;
     if (ifCheap && await isFarBehind(archive, tree)) {
       // Remove the index if this call has only just created it. Otherwise the agent would find the
@@ -56,8 +57,9 @@ export async function withTree<T>(
       const advice = "run `scoutfs archive status --space` here";
       throw new FsError(EAGAIN, `this host's index of the tree is far behind: ${advice}`);
     }
-    await updateTree(archive, tree, kept.file.place);
+    const doubt = await updateTree(archive, tree, kept.file.place);
     await recordTree(archive, tree);
+    return doubt;
   });
-  return await kept.repairing(() => use(kept.index), false);
+  return await kept.repairing(() => use(kept.index, doubt), false);
 }

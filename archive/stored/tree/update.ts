@@ -34,7 +34,8 @@ const BATCH = 1024;
 type MeasuredInodes = readonly (readonly [ino: number, MeasuredInode | FsError])[];
 
 class TreeUpdate {
-  #hasWarned = false;
+  /** The first failure to read an inode. The next update tries that inode again. */
+  doubt: string | null = null;
 
   /** `seq` is a meta_seq up to which all transactions are committed. */
   constructor(
@@ -162,11 +163,9 @@ class TreeUpdate {
   }
 
   #warn(ino: number, { errno, message }: FsError): void {
-    if (errno === ENOENT || this.#hasWarned) return;
-    this.#hasWarned = true;
-    this.archive.monitor.log(
-      `warning: the answer may be wrong: cannot read inode ${ino}: ${message}`,
-    );
+    if (errno === ENOENT || this.doubt !== null) return;
+    this.doubt = `cannot read inode ${ino}: ${message}`;
+    this.archive.monitor.log(`warning: the index of the tree is incomplete: ${this.doubt}`);
   }
 }
 
@@ -199,8 +198,15 @@ async function checkRepairs({ volume }: Archive, tree: TreeIndex): Promise<void>
   tree.db.change(() => tree.setState({ repairedAt: record.lossyRepairAt }));
 }
 
-/** Updates the index. `place` identifies the host and folder of the index's database. */
-export async function updateTree(archive: Archive, tree: TreeIndex, place: string): Promise<void> {
+/**
+ * Updates the index. `place` identifies the host and folder of the index's database. Returns why the
+ * index may differ from the volume, or null.
+ */
+export async function updateTree(
+  archive: Archive,
+  tree: TreeIndex,
+  place: string,
+): Promise<string | null> {
   const { volume, clock, spool, monitor } = archive;
   using _lock = await spool.lock(`tree-${archive.id}`);
   const began = clock.now(), { asOf } = tree.state;
@@ -212,7 +218,9 @@ export async function updateTree(archive: Archive, tree: TreeIndex, place: strin
   const isCommitted = await awaitCommits(archive).catch(nullFor(ENOSPC, EDQUOT));
   if (!isCommitted) monitor.log("warning: the latest changes of other nodes may be left out");
   const seq = await volume.committedSeq();
-  await new TreeUpdate(archive, tree, seq).run();
+  const update = new TreeUpdate(archive, tree, seq);
+  await update.run();
   await countUpdate(archive, tree, place);
   tree.db.change(() => tree.setState({ seq, asOf: isCommitted ? began : asOf ?? began }));
+  return update.doubt ?? (isCommitted === false ? "a node has not committed its changes" : null);
 }

@@ -93,8 +93,8 @@ function textOf(rule: QuotaRuleVal): string {
 
 /** Counts each quota's usage. Without quotas, the tree index is not opened. */
 async function countsOf(archive: Archive, quotas: readonly Quota[]) {
-  if (quotas.length === 0) return { counts: [], asOf: archive.clock.now() };
-  return await withTree(archive, (tree) => {
+  if (quotas.length === 0) return { counts: [], asOf: archive.clock.now(), doubt: null };
+  return await withTree(archive, (tree, doubt) => {
     const totals = tree.totals.of(VOLUME, KINDS);
     const byKind = new Map(KINDS.map((kind) => [kind, new Map(totals.by(kind))]));
     const counts = quotas.map(({ kind, id, limits }): QuotaCount => {
@@ -106,15 +106,15 @@ async function countsOf(archive: Archive, quotas: readonly Quota[]) {
       const state = { kind, id, limits, used, allocatedBytes, reached };
       return { state, charged, speculativeBytes };
     });
-    return { counts, asOf: tree.state.asOf! };
+    return { counts, asOf: tree.state.asOf!, doubt };
   });
 }
 
 export async function quotaStates(
   archive: Archive,
-): Promise<{ states: QuotaState[]; asOf: number }> {
-  const { counts, asOf } = await countsOf(archive, await readQuotas(archive) ?? []);
-  return { states: counts.map(({ state }) => state), asOf };
+): Promise<{ states: QuotaState[]; asOf: number; doubt: string | null }> {
+  const { counts, asOf, doubt } = await countsOf(archive, await readQuotas(archive) ?? []);
+  return { states: counts.map(({ state }) => state), asOf, doubt };
 }
 
 function totalsChange({ ino, xattrs }: Quota, { state, charged }: QuotaCount): InodeChange[] {

@@ -5,6 +5,10 @@ import { DAY_MS } from "../../../../archive/base/policy/units.ts";
 import { answer } from "../../../../archive/service/query/answer.ts";
 import type { Filter, Question } from "../../../../archive/service/query/question.ts";
 import { Database } from "../../../../archive/base/database.ts";
+import { setLimits } from "../../../../archive/stored/state/quotas.ts";
+import { ROOT } from "../../../../archive/service/query/access.ts";
+import { EIO } from "../../../../format/errno.ts";
+import { FsError } from "../../../../fs/io/errors.ts";
 import { Rig } from "../../agent/rig.ts";
 import { rule } from "../../model/site.ts";
 import { MIB, TapeSite } from "../../stored/targets/tape/site.ts";
@@ -210,4 +214,27 @@ Deno.test("tape: files are found by their cartridge, also after a drain, and not
   await site.target().drain("A02", { dryRun: false });
   await site.endAll();
   assert.deepEqual(await onEach(), [written[0], [], written[1]]);
+});
+
+Deno.test("an answer fails after its replies, for as long as an inode cannot be read", async () => {
+  const rig = await Rig.make(), { ino } = rig.file("bad");
+  rig.file("good");
+  await setLimits(await rig.archive(), { kind: "user", id: "1" }, { files: 100 });
+  const questions: Question[] = [
+    { kind: "find", path: "", filter: {} },
+    { kind: "du", path: "", by: "user" },
+    { kind: "quota", path: "" },
+  ];
+  for (const question of questions) {
+    const archive = await rig.archive(), { volume } = archive, measure = volume.measure;
+    volume.measure = async (inos) =>
+      (await measure(inos)).map((info, i) => inos[i] === ino ? new FsError(EIO) : info);
+    const replies: object[] = [];
+    await assert.rejects(
+      answer(archive, ROOT, question, (reply) => void replies.push(reply)),
+      new RegExp(`may be wrong: cannot read inode ${ino}`),
+    );
+    assert.ok(replies.length > 0 && !replies.some((reply) => "asOf" in reply));
+  }
+  assert.deepEqual(await find(rig, {}), ["", "bad", "good"]);
 });
