@@ -164,9 +164,11 @@ export class Views implements Disposable {
     using held = new DisposableStack();
     const { index, findings } = held.use(await replay(this.env, sources));
     const view = await this.#viewOf({ env: this.env, sources }, index, findings, held);
-    const damaged = view.points.byName.values().filter(({ damage }) => damage !== null);
-    for (const [damage, [{ name }]] of Map.groupBy(damaged, ({ damage }) => damage)) {
-      this.env.monitor.log(`warning: from ${name} on, files may be missing or old: ${damage}`);
+    const all = view.inventory.history.points.from();
+    for (const [damage, [{ time }]] of Map.groupBy(all, ({ damage }) => damage)) {
+      if (damage === null) continue;
+      const from = new Date(time).toISOString();
+      this.env.monitor.log(`warning: restore points from ${from} on are hidden: ${damage}`);
     }
     return view;
   }
@@ -192,7 +194,9 @@ export class Views implements Disposable {
       [points.first, points.newest].every((point) =>
         point !== undefined && known?.byId.get(point.id)?.nr === point.nr
       ) && known!.byId.size === points.newest!.nr + 1 - points.first!.nr;
-    const names = isKnown ? known! : new PointNames(points.from()), all = held.move();
+    // Hide a point that is damaged or builds on damage. A reader could not tell which files it lacks.
+    const whole = Iterator.from(points.from()).filter(({ damage }) => damage === null);
+    const names = isKnown ? known! : new PointNames(whole), all = held.move();
     all.use(own.move());
     return new View(index, inventory, names, all);
   }

@@ -394,7 +394,7 @@ Deno.test("points of one second have names of their own", async () => {
   for (const [i, name] of names.entries()) assert.equal((await past.names(name)).length, i + 1);
 });
 
-Deno.test("a damaged catalog shows what is left, and a damaged index is built anew", async () => {
+Deno.test("a damaged catalog shows its whole points, and a damaged index is built anew", async () => {
   const scene = await Scene.begin();
   scene.put("old", "old");
   await scene.run();
@@ -410,7 +410,8 @@ Deno.test("a damaged catalog shows what is left, and a damaged index is built an
   for (const key of scene.keys("catalog/segments/")) if (!sound.includes(key)) scene.drop(key);
   scene.indexes.clear();
   using rest = await Past.of(scene);
-  assert.match(scene.log.join("\n"), /from 2027\S* on, files may be missing or old/);
+  assert.match(scene.log.join("\n"), /from 2027\S* on are hidden/);
+  assert.equal((await rest.names()).length, 2, "one point, and the link to it");
   assert.equal(await rest.text("latest/old"), "old");
 });
 
