@@ -1,6 +1,6 @@
 /** `scoutfs archive pin` and `unpin`. */
 
-import { listPins, pin, unpin } from "../../archive/service/requests/pins.ts";
+import { listPins, pin, requireRoomForPins, unpin } from "../../archive/service/requests/pins.ts";
 import { runningAgents } from "../../archive/stored/state/roster.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { jsonText } from "../../format/text.ts";
@@ -38,6 +38,7 @@ export async function pinPaths(report: Report, paths: readonly string[], options
     : endOption(options.until === undefined ? "for" : "until", text);
   await using env = await envOf(report);
   const archive = await openArchive(env), inos = await inodesOf(report, env, paths, options);
+  await requireRoomForPins(archive, inos);
   await pin(archive, inos, { until, dryRun }, (one) => {
     report.result(pinJson(env, one), `${dryRun ? "would pin" : "pinned"} ${pinText(env, one)}`);
   });

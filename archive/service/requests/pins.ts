@@ -3,11 +3,12 @@
  * the files that it covers (stage/pinned.ts).
  */
 
-import { ENOENT } from "../../../format/errno.ts";
+import { ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
-import { batchesOf } from "../../stored/catalog/inode_set.ts";
+import { batchesOf, InodeSet } from "../../stored/catalog/inode_set.ts";
+import { surveyTrees } from "../../stored/copies/survey.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";
 import {
@@ -20,6 +21,8 @@ import {
   unpinning,
 } from "../../stored/state/pins.ts";
 import { FOREVER, PINS } from "../../stored/state/queues.ts";
+import { stampForStaging } from "../../stored/state/stamp.ts";
+import { mib, spaceToHold } from "./limits.ts";
 
 const BATCH = 1024;
 
@@ -83,6 +86,34 @@ function pinsOver(coverage: Coverage, info: InodeInfo): readonly Pin[] {
   const pins = coverage.pinsOver(info);
   if (!(pins instanceof FsError)) return pins;
   throw new FsError(pins.errno, `cannot read the pins over inode ${info.ino}: ${pins.message}`);
+}
+
+/**
+ * Throws ENOSPC if the files at or below `inos` do not fit on the data device beside those that are
+ * pinned already. A pin that stages nothing always fits, so earlier pins are then not walked.
+ */
+export async function requireRoomForPins(archive: Archive, inos: readonly number[]): Promise<void> {
+  const { total } = await archive.volume.dataSpace(), seen = new InodeSet();
+  let space = 0, stages = false;
+  const add = async (roots: readonly number[]) => {
+    for await (const { files } of surveyTrees(archive, roots)) {
+      for (const { info } of files) {
+        if (seen.has(info.ino)) continue;
+        seen.add(info.ino);
+        space += spaceToHold(info, stampForStaging(info));
+        stages ||= info.offlineBlocks > 0;
+      }
+      if (space <= total) continue;
+      throw new FsError(
+        ENOSPC,
+        `the files do not fit: all pins together would need at least ${mib(space, Math.ceil)}, ` +
+          `and the data device has ${mib(total)}: pin fewer, or unpin others`,
+      );
+    }
+  };
+  await add(inos);
+  if (!stages) return;
+  for await (const { infos } of pinned(archive)) await add(infos.map(({ ino }) => ino));
 }
 
 /** Pins the inodes, replacing any pins that they have. If `until` is null, the pins never end. */
