@@ -19,6 +19,7 @@ import type { Device } from "../fs/io/device.ts";
 import { EINVAL } from "../format/errno.ts";
 import { DeviceError, FsError } from "../fs/io/errors.ts";
 import { runtimeDir } from "../fs/sys/host_dirs.ts";
+import { readKeyRecord } from "../fs/volume/key_record.ts";
 import { type QuorumSlotSetting, slotConflict } from "../fs/volume/mkfs.ts";
 import { SystemClock, SystemRandom } from "../fs/sys/clock.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
@@ -26,7 +27,14 @@ import type { BlockDevice } from "../fs/sys/device.ts";
 import { QueuedReader } from "../fs/sys/queue/reader.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { Recheck } from "./fsck/damage_record.ts";
-import { Constancy, NotedWrites, reasonAgainstPair, useOf, withDevices } from "./fsck/devices.ts";
+import {
+  Constancy,
+  NotedWrites,
+  reasonAgainstPair,
+  superOf,
+  useOf,
+  withDevices,
+} from "./fsck/devices.ts";
 import { Display, type Mode, takeBack } from "./fsck/display.ts";
 import { type DevicePair, devicesOf } from "./fsck/fstab.ts";
 import { REPAIRED } from "./fsck/interrupt_state.ts";
@@ -35,6 +43,7 @@ import { KeepOut, refuseOthersRepair } from "./fsck/keep_out.ts";
 import { RepairUndo, UNDO_FILES } from "./fsck/undo_file.ts";
 import { liveRecords, recordAt } from "../fs/live/mount_records.ts";
 import { controlDir, serverState } from "./mount/control_tree.ts";
+import { whyKeyIsUnknown } from "./mount/volume_key.ts";
 import { printLine } from "./terminal/output.ts";
 import { refuseIfWritten } from "./terminal/other_writers.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
@@ -315,6 +324,7 @@ function checkUnmounted(
     const forced = o.mode === "report" ? "checks it as it is" : "recovers and repairs it";
     if (!await mayUse(meta, o, show, forced, write)) return EXIT_FAILED;
     if (write) await passReservationsOfUnused(meta, data);
+    remarkOnKey(meta, data, show);
     return withHelp(
       meta,
       o,
@@ -324,6 +334,16 @@ function checkUnmounted(
           : repair(meta, data, fixed, o, show, help, interrupt),
     );
   });
+}
+
+/**
+ * Reports a cluster key that no mount can read. It is not among the check's problems, because fsck
+ * cannot know whether the volume had a key, and mounts with a key file do not need it.
+ */
+function remarkOnKey(meta: BlockDevice, data: BlockDevice, show: Display): void {
+  const fsid = superOf(meta)?.hdr.fsid;
+  const record = fsid === undefined ? null : readKeyRecord(meta, () => data, fsid);
+  if (record instanceof FsError) show.remark(whyKeyIsUnknown(record));
 }
 
 /**

@@ -14,7 +14,7 @@ import { printLine } from "./terminal/output.ts";
 import { referenceSize } from "./terminal/sizes.ts";
 import { blocksText, identityLines, sizeLines, summary } from "./terminal/summary.ts";
 import { openToChange } from "./terminal/devices.ts";
-import { closeImages } from "./terminal/new_key.ts";
+import { closeImages, newKeyRecord } from "./terminal/new_key.ts";
 import { checkOverwrite, countUses } from "./terminal/signatures.ts";
 import { Refusal } from "../fs/volume/refusal.ts";
 import { printable } from "../format/text.ts";
@@ -79,8 +79,8 @@ export const command: CommandSpec = {
         if (found.length > 0) throw new Refusal(EINVAL, found);
         if (data !== null) await checkOverwrite(data, force);
         if (check) return printLine("All checks passed.");
-        closeImages(data!);
-        writeEmptyData(meta, data!, superBlock);
+        closeImages(meta, data!);
+        writeEmptyData(meta, data!, superBlock, newKeyRecord());
         printLine(
           summary("Successfully initialized empty data device for scoutfs filesystem:", VALUES_AT, [
             ["meta device path", metaPath],

@@ -32,6 +32,12 @@ export function encodeKeyRecord(block: Uint8Array, fsid: bigint, { secret }: Key
   sealBlock(block);
 }
 
+/** Encodes a record that says only that there is a key. It decodes as damaged. */
+export function encodeWithheldKey(block: Uint8Array, fsid: bigint): void {
+  encodeKeyRecord(block, fsid, { secret: null });
+  block[0] ^= 0xff;
+}
+
 /**
  * Decodes a block. An intact record of another volume counts as absent, because the reference's
  * mkfs leaves the old record in place. A wrong crc beside the right magic or fsid means damage.

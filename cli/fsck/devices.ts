@@ -147,7 +147,7 @@ export function signatureOf(dev: BlockDevice): Signature | undefined {
 }
 
 /** Returns the super block, or null if it is unreadable or invalid. */
-function superOf(dev: BlockDevice): SuperBlock | null {
+export function superOf(dev: BlockDevice): SuperBlock | null {
   try {
     return readSuperBlock(dev);
   } catch (e) {

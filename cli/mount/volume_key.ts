@@ -31,15 +31,13 @@ import type { NodeRecord } from "./node_record.ts";
 export const keyCommand = (option: "--add" | "--remove", meta: string, data: string): string =>
   `\`scoutfs change-cluster-key ${option} ${printable(meta)} ${printable(data)}\``;
 
+export const whyKeyIsUnknown = ({ message }: FsError): string =>
+  `the volume's cluster key is unknown (${message}): unmount the volume everywhere ` +
+  "and run `scoutfs change-cluster-key --add`, or mount with cluster_key=FILE on every host";
+
 /** Returns the keys that a record stands for. Throws FsError if the record is unknown. */
 export function keysIn(record: KeyRecord | null | FsError, fsid: bigint): readonly ClusterKey[] {
-  if (record instanceof FsError) {
-    throw new FsError(
-      record.errno,
-      `the volume's cluster key is unknown (${record.message}): unmount the volume everywhere ` +
-        "and run `scoutfs change-cluster-key --add`, or mount with cluster_key=FILE on every host",
-    );
-  }
+  if (record instanceof FsError) throw new FsError(record.errno, whyKeyIsUnknown(record));
   return record?.secret ? [deriveKey(record.secret.toHex(), fsid)] : NO_KEYS;
 }
 

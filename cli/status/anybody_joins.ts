@@ -28,9 +28,10 @@ export function whyAnybodyJoins(
   const cure = clusterKey !== ""
     ? `remove the line "none" from ${printable(clusterKey)} on every host`
     : isIntact(record)
-    ? `this mount is too old for the volume's key, or runs the kernel module; to accept that, run ${
-      keyCommand("--remove", meta, data)
-    }`
+    ? "this mount is too old for the volume's key, or runs the kernel module: unmount the volume everywhere, " +
+      `and then mount it with this version, or accept that with ${
+        keyCommand("--remove", meta, data)
+      }`
     : `unmount the volume everywhere and run ${
       keyCommand("--add", meta, data)
     }, or accept that with --remove`;

@@ -19,6 +19,7 @@ import {
 } from "../../format/constants.ts";
 import { sealBlock } from "../../format/crc32c.ts";
 import { EBUSY, EINVAL, EPERM } from "../../format/errno.ts";
+import type { KeyRecord } from "../../format/key_record.ts";
 import { QuorumBlock, type QuorumBlockEvent } from "../../format/quorum.ts";
 import { SuperBlock } from "../../format/super.ts";
 import type { Device } from "../io/device.ts";
@@ -26,7 +27,7 @@ import type { Random } from "../io/env.ts";
 import { FsError } from "../io/errors.ts";
 import { BlockCache } from "../trees/block_cache.ts";
 import { forEachLogTree } from "../trees/forest.ts";
-import { isIntact, readKeyRecord, writeKeyCopy } from "./key_record.ts";
+import { isIntact, readKeyRecord, writeKeyCopy, writeKeyRecord } from "./key_record.ts";
 import type { QuorumSlotSetting } from "./mkfs.ts";
 import { readSuperBlock } from "./open.ts";
 import { Refusal } from "./refusal.ts";
@@ -160,13 +161,20 @@ export function checkEmptyData(meta: Device, random: Random): EmptyData {
 
 /**
  * Makes `data` the empty data device of the volume on `meta`. Wipes the signatures of what the
- * device held, and writes its copy of the cluster key and then its super block.
+ * device held, and writes its copy of the cluster key and then its super block. If the volume's
+ * key is lost, as after `metarestore` to a new device, both devices get `newKey`.
  */
-export function writeEmptyData(meta: Device, data: Device, metaSuper: SuperBlock): void {
+export function writeEmptyData(
+  meta: Device,
+  data: Device,
+  metaSuper: SuperBlock,
+  newKey: KeyRecord,
+): void {
   const sb = SuperBlock.alloc();
   const { hdr } = metaSuper, key = readKeyRecord(meta, () => data, hdr.fsid);
   wipeSignatures(data, metaSuper.totalDataBlocks * SM_SIZE);
   if (isIntact(key)) writeKeyCopy(data, "data", hdr.fsid, key);
+  else if (key !== null) writeKeyRecord(meta, data, hdr.fsid, newKey);
   sb.hdr.magic = MAGIC_SUPER;
   sb.hdr.fsid = hdr.fsid;
   sb.hdr.blkno = SUPER_BLKNO;

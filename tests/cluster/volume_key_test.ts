@@ -101,6 +101,7 @@ adminTest(
   erase m 0; up; has "$(scoutfs status)" 'sends with [0-9a-f]{8}'; down
   echo x | dd of=d bs=1 seek=$((18 * 4096 + 100)) conv=notrunc status=none
   fails 1 'key is unknown .d: its record is damaged.*change-cluster-key --add' up
+  has "$(scoutfs fsck -n m d 2>&1)" 'key is unknown .d: its record is damaged.*--add'
 
   erase d 18; up
   fails 1 "warning: hosts without a cluster key can join: .*change-cluster-key --add $PWD/m $PWD/d" scoutfs status
@@ -129,6 +130,8 @@ adminTest(
   truncate -s 256M new; scoutfs prepare-empty-data-device m new
   is $(secret new 18) $key; is $(stat -c %a new) 600
   scoutfs prepare-empty-data-device -f m2 new; is $(secret new 18) $key
+  truncate -s 256M blank; scoutfs prepare-empty-data-device m2 blank
+  has $(secret m2 0) '[1-9a-f]'; is $(secret blank 18) $(secret m2 0)
   fails 1 'd3: appears to contain .* -f overwrites it' scoutfs prepare-empty-data-device m d3
   scoutfs fsck -n m3 d3; scoutfs prepare-empty-data-device -f m d3; scoutfs fsck -n m d3
   scoutfs mkfs -f -A m d; [ $(secret m 0) != $key ]

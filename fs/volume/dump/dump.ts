@@ -21,6 +21,7 @@ import {
 } from "../../../format/constants.ts";
 import { blockCrcOk } from "../../../format/crc32c.ts";
 import { EINVAL } from "../../../format/errno.ts";
+import { encodeWithheldKey, META_KEY_OFFSET } from "../../../format/key_record.ts";
 import { SuperBlock } from "../../../format/super.ts";
 import type { Device } from "../../io/device.ts";
 import { DeviceError, FsError } from "../../io/errors.ts";
@@ -33,6 +34,7 @@ import {
   SMALL_DATA,
   SMALL_META,
 } from "./dump_file.ts";
+import { isIntact, readKeyCopy, readKeyRecord } from "../key_record.ts";
 import { readSuperBlock } from "../open.ts";
 import { Obscurer } from "./obscure.ts";
 import { hasLargeMagic, visitReachable } from "./reach.ts";
@@ -100,6 +102,7 @@ export function dumpVolume(meta: Device, sink: Sink, options: DumpOptions): Dump
       : options.data.size - options.data.size % SM_SIZE,
     time: options.time,
   });
+  withholdKey(meta, options.data, fsid, writer);
   for (let i = 0; i <= QUORUM_BLOCKS; i++) {
     writer.add(
       SMALL_META,
@@ -286,4 +289,16 @@ function couldRead(meta: Device, into: Uint8Array, blkno: number): boolean {
     if (e instanceof DeviceError) return false;
     throw e;
   }
+}
+
+/**
+ * Notes in the dump that the volume has a cluster key, without the key itself. Otherwise a volume
+ * that is restored to new devices would pass for one that never had a key, and let any host join.
+ */
+function withholdKey(meta: Device, data: Device | undefined, fsid: bigint, to: DumpWriter): void {
+  const record = data ? readKeyRecord(meta, () => data, fsid) : readKeyCopy(meta, "meta", fsid);
+  if (record === null || isIntact(record) && record.secret === null) return;
+  const block = new Uint8Array(SM_SIZE);
+  encodeWithheldKey(block, fsid);
+  to.add(SMALL_META, META_KEY_OFFSET, block);
 }
