@@ -1,7 +1,7 @@
 /**
  * Implements `DeviceQueue` on Linux, for one event loop. Reads use io_uring, or AIO if io_uring is
  * unavailable. Writes and flushes use AIO. Where these cannot be used, threads make ordinary system
- * calls. A device that answers in microseconds is called synchronously instead (direct_calls.ts).
+ * calls. A local device that answers in microseconds is called synchronously (direct_calls.ts).
  *
  * Invariants:
  * - The transfers in flight occupy at most `Depth.requests` places in the kernel's queue. Reads
@@ -15,12 +15,14 @@ import { type Piece, writePieces } from "../../io/device.ts";
 import { type DeviceQueue, type IoMethod, writeAndFlush } from "../../io/device_queue.ts";
 import { DeviceError, transferError } from "../../io/errors.ts";
 import type { BlockDevice } from "../device.ts";
+import { deviceNumber } from "../device_number.ts";
 import { POLLIN } from "../libc.ts";
 import { PAGE } from "../memory.ts";
 import type { SystemReactor } from "../reactor.ts";
 import { type Depth, depthOf, placesOf, takesDiscards } from "./depth.ts";
 import { answersInMicroseconds, DirectCalls } from "./direct_calls.ts";
 import { discardOnThread } from "./discards.ts";
+import { mayFailOver } from "./failover.ts";
 import { THREAD_DEPTH, transferOnThread } from "./threads.ts";
 import { KernelTransfers, MAX_BUFFERS, type TransferKind } from "./transfers.ts";
 
@@ -76,7 +78,8 @@ export class SystemQueue implements DeviceQueue {
       ? KernelTransfers.byRing(dev.fd, depth.requests)
       : null;
     const isFast = method === "auto" && answersInMicroseconds(dev, reactor);
-    const calls = () => new DirectCalls(reactor, isFast);
+    const isDirect = isFast && !mayFailOver(`/sys/dev/block/${deviceNumber(dev)}`);
+    const calls = () => new DirectCalls(reactor, isDirect);
     this.#reactor = reactor;
     this.#isQuick = isFast;
     // Unlike the event loop, a thread may block on a full kernel queue. With threads, the depth is
