@@ -7,22 +7,22 @@ import { fenceFilesOf } from "../fenced/host_table.ts";
 const NUMBERED = /^\/dev\/((sd|vd|xvd)[a-z]+\d*|nvme\d\w+|dm-\d+)$/;
 
 /**
- * Warns of device names that can change at a reboot. A device without a link in `byId` gets no
- * warning, because there is no better name to suggest.
+ * Returns a name of the device that a reboot does not change: its link in `byId`, or `device` itself
+ * if that is not numbered or has no link. Links with characters that udev has escaped are passed
+ * over, because a unit's configuration cannot hold them.
  */
-export function unstableNames(
-  devices: readonly string[],
-  byId = "/dev/disk/by-id",
-  resolve = realPath,
-): string[] {
-  const links = exists(byId)
-    ? Array.from(Deno.readDirSync(byId), ({ name }) => `${byId}/${name}`).sort()
-    : [];
-  return devices.filter((device) => NUMBERED.test(device)).flatMap((device) => {
-    const link = links.findLast((path) => resolve(path) === device);
-    return link === undefined ? [] : `${device} can be another disk after a boot: name it ${link}`;
-  });
+export function lastingName(device: string, byId = "/dev/disk/by-id", resolve = realPath): string {
+  if (!NUMBERED.test(device) || !exists(byId)) return device;
+  return Array.from(Deno.readDirSync(byId), ({ name }) => name)
+    .filter((name) => /^[\w.:+=@#-]+$/.test(name)).sort().map((name) => `${byId}/${name}`)
+    .findLast((link) => resolve(link) === device) ?? device;
 }
+
+/** Warns of device names in an existing definition that can change at a reboot. */
+export const unstableNames = (devices: readonly string[], lasting = lastingName): string[] =>
+  devices.filter((device) => lasting(device) !== device).map((device) =>
+    `${device} can be another disk after a boot: name it ${lasting(device)}`
+  );
 
 /**
  * Reports a fence command's password files that other users can read or write. All its files

@@ -29,6 +29,7 @@ import {
   runningMount,
   textOf,
 } from "./definitions.ts";
+import { lastingName } from "./file_risks.ts";
 import { type Membership, membershipOf } from "./membership.ts";
 import { propertyOf } from "./systemd.ts";
 
@@ -71,9 +72,7 @@ export interface Plan {
 
 /** Throws FsError or UsageError. */
 export function planOf(args: Arguments): Plan {
-  const [meta, data] = [args.meta, args.data].map((name) =>
-    plain(devicePath(name) === name ? resolve(name) : name)
-  );
+  const [meta, data] = [args.meta, args.data].map((name) => nameToWrite(name, args.force === true));
   const mountpoint = plain(resolve(args.mountpoint)), name = args.name ?? basename(mountpoint);
   if (!/^\w[\w.-]*$/.test(name) || /^(fstab-.*|pdu|scoutfs-fenced)$/.test(name)) {
     throw invalidValue(`'${name}' cannot name the unit: choose another with --name`);
@@ -121,6 +120,16 @@ export function planOf(args: Arguments): Plan {
   const warnings = [...isSingleHost ? unusedOnSingleHost(args) : [], ...archive?.warnings ?? []];
   files.push(...archive?.files ?? []);
   return { volume, files, hasMajority, archiveInit: archive?.initArgs ?? null, warnings };
+}
+
+/**
+ * Returns the name by which the unit is to find a device. A name that is already in a definition
+ * stays unless `force` is set, so that the command which wrote it can be repeated.
+ */
+function nameToWrite(given: string, force: boolean): string {
+  const name = plain(devicePath(given) === given ? resolve(given) : given);
+  const isDefined = definedVolumes().some(({ meta, data }) => meta === name || data === name);
+  return isDefined && !force ? name : lastingName(name);
 }
 
 function unusedOnSingleHost({ address, fence }: Arguments): string[] {

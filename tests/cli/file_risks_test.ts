@@ -2,16 +2,19 @@
 
 import assert from "node:assert/strict";
 import { FENCE_HOME } from "../../cli/fenced/host_table.ts";
-import { exposedPasswords, unstableNames } from "../../cli/setup/file_risks.ts";
+import { exposedPasswords, lastingName, unstableNames } from "../../cli/setup/file_risks.ts";
 
-Deno.test("setup warns of a numbered device that has a lasting name", () => {
+Deno.test("setup finds the lasting name of a numbered device, and warns of a definition without it", () => {
   const dir = Deno.makeTempDirSync(), link = `${dir}/wwn-1`;
   Deno.symlinkSync("/dev/sdb", link);
-  assert.deepEqual(unstableNames(["/dev/sdb", "/dev/sdc", link], dir, Deno.readLinkSync), [
+  Deno.symlinkSync("/dev/sdb", `${dir}/x\\x20y`);
+  const lasting = (device: string) => lastingName(device, dir, Deno.readLinkSync);
+  assert.deepEqual(["/dev/sdb", "/dev/sdc", link].map(lasting), [link, "/dev/sdc", link]);
+  assert.deepEqual(unstableNames(["/dev/sdb", "/dev/sdc", link], lasting), [
     `/dev/sdb can be another disk after a boot: name it ${link}`,
   ]);
   Deno.removeSync(dir, { recursive: true });
-  assert.deepEqual(unstableNames(["/dev/sdb"], dir), []);
+  assert.deepEqual(unstableNames(["/dev/sdb"], lasting), []);
 });
 
 Deno.test("setup warns of a password that other users can read", () => {
