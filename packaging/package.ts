@@ -129,7 +129,7 @@ Architecture: ${ARCH.deb}
 Maintainer: ${MAINTAINER}
 Installed-Size: ${kib}
 Depends: libc6 (>= 2.27), libgcc-s1, e2fsprogs
-Recommends: libisal2, libssl3 | libssl1.1, libzstd1, kmod
+Recommends: libisal2, libssl3 | libssl1.1, libzstd1, kmod, iputils-ping
 Suggests: fuse3, libarchive-tools, xz-utils, zstd, bzip2
 Section: admin
 Priority: optional

@@ -9,6 +9,7 @@
 
 import { ipv4Text } from "../../format/block.ts";
 import { QUORUM_EVENT_FENCE } from "../../format/constants.ts";
+import { ENOENT } from "../../format/errno.ts";
 import { ridText } from "../../format/mount_name.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { pause } from "../../fs/sys/pause.ts";
@@ -19,7 +20,6 @@ import { DISK_HEARTBEAT_MS, NOTABLE_LAPSE_MS } from "../../net/quorum/disk_heart
 import { withNetwork } from "../mount/network.ts";
 import { keysOfMount } from "../mount/volume_key.ts";
 import { censusOf, type Found, reportsOf, sourceOf } from "../status/gather.ts";
-import { printError } from "../terminal/output.ts";
 
 const CONNECT_MS = 3_000;
 /**
@@ -132,12 +132,16 @@ const acceptsSsh = (addr: number): Promise<boolean> =>
     }
   });
 
-async function answersPing(ip: string): Promise<boolean> {
+/** Throws FsError if there is no `ping`, since a check that was not made is no silence. */
+export async function answersPing(ip: string): Promise<boolean> {
   try {
     return (await new Deno.Command("ping", { args: ["-nc1", "-w2", ip] }).output()).success;
   } catch (e) {
     if (!(e instanceof Deno.errors.NotFound)) throw e;
-    printError("warning: ping is not installed, so a sign of life may be missed");
-    return false;
+    throw new FsError(
+      ENOENT,
+      `nothing was confirmed: ping is needed to see whether ${ip} still runs; install it ` +
+        "(iputils-ping, or iputils), or see 'By hand' in fencing.md",
+    );
   }
 }
