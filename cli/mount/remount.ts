@@ -5,7 +5,7 @@
  */
 
 import { EINVAL, EROFS } from "../../format/errno.ts";
-import { isKernelFlag, isReadOnly } from "../../fs/engine/generic_options.ts";
+import { isDirSync, isKernelFlag, isReadOnly } from "../../fs/engine/generic_options.ts";
 import { liveOption, liveOptionNames, parseMountOptions } from "../../fs/engine/options.ts";
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -19,13 +19,17 @@ import { safeguardsOf } from "./record.ts";
 import { recordAt, scoutfsAt } from "../../fs/live/mount_records.ts";
 
 export async function remount(mountpoint: string, words: readonly string[]): Promise<void> {
-  const { source, target, type, options } = scoutfsAt(mountpoint);
+  const { source, target, type, options, sharedOptions } = scoutfsAt(mountpoint);
   await using root = await liveMount(target);
   const values = [...liveValues(words.filter((word) => word !== "remount"))]
     .filter(([name, value]) => Number(onOption(root, name, Deno.readTextFileSync)) !== value);
   const inForce = recordAt(runtimeDir(), target)?.safeguards ?? [];
   const added = safeguardsOf(words).find((word) => !inForce.includes(word));
   if (added !== undefined) throw new FsError(EINVAL, `mount option ${added} takes a new mount`);
+  // A mount decides when it starts whether each change of a name waits for a commit.
+  if (isDirSync(words) && !isDirSync(sharedOptions)) {
+    throw new FsError(EINVAL, "mount options sync and dirsync take a new mount");
+  }
   // The option files can be written only while the mount is writable.
   const wasWritable = !isReadOnly(options);
   if (wasWritable) setLive(root, values);

@@ -17,6 +17,8 @@ export interface MountEntry {
   readonly device: string;
   /** The options of this particular mount, such as `ro`, `nosuid` and `relatime`. */
   readonly options: readonly string[];
+  /** The options of the filesystem itself, such as `sync`. */
+  readonly sharedOptions: readonly string[];
   /** Whether the filesystem itself is read-only, which affects all its mounts. */
   readonly readOnly: boolean;
 }
@@ -32,8 +34,17 @@ export function mountTable(pid: number | "self" = "self"): MountEntry[] {
     const fields = line.split(" ").map(unescapeField);
     const [, , device = "", root = "", target = "", options = ""] = fields;
     const [type = "", source = "", shared = ""] = fields.slice(fields.indexOf("-") + 1);
-    const readOnly = shared.split(",")[0] === "ro";
-    return { source, target, root, type, device, options: options.split(","), readOnly };
+    const sharedOptions = shared.split(","), readOnly = sharedOptions[0] === "ro";
+    return {
+      source,
+      target,
+      root,
+      type,
+      device,
+      options: options.split(","),
+      sharedOptions,
+      readOnly,
+    };
   });
 }
 

@@ -72,6 +72,7 @@ for (
     fails 32 'unknown mount option "nonsense"' mount -o remount,rw,nonsense mnt
     fails 32 'Read-only file system' mount -o remount,noexec,lock_idle_count=99 mnt
     fails 32 'takes a new mount' mount -o remount,noexec,allow_from=127.0.0.9 mnt
+    for word in sync dirsync; do fails 32 'take a new mount' mount -o remount,noexec,$word mnt; done
     fails 1 '' grep " $MNT .*noexec" /proc/mounts
     mount -o remount,rw,allow_from=127.0.0.0/8,noatime,lock_idle_count=88 mnt
     is "$(cat mnt/.scoutfs/mount_options/lock_idle_count)" 88
@@ -84,3 +85,9 @@ for (
     { loop: blockDevices },
   );
 }
+
+adminTest(
+  "a mount that began with sync or dirsync can be remounted with it",
+  `install_helpers
+  for word in sync dirsync; do up $word; mount -o remount,noexec,$word mnt; down; done`,
+);

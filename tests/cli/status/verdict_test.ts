@@ -173,6 +173,7 @@ Deno.test("a mount that has lost its mount point is a warning", async () => {
     root: "/",
     type: "fuseblk.scoutfs",
     options: [],
+    sharedOptions: [],
     readOnly: false,
   };
   const seenBy = (viewer: number | "self" | null) => {
@@ -186,7 +187,7 @@ Deno.test("a mount that has lost its mount point is a warning", async () => {
 Deno.test("a mount that another filesystem hides is critical", async () => {
   const { c, clients: [own] } = await cluster(), facts = await factsOf(c, own);
   const identity = { device: "8:32", source: "/dev/sdc" };
-  const rest = { root: "/", options: [], readOnly: false };
+  const rest = { root: "/", options: [], sharedOptions: [], readOnly: false };
   const volume = { ...rest, ...identity, target: "/srv/vol", type: "fuseblk.scoutfs" };
   const disk = (target: string) => ({ ...rest, device: "8:1", source: "a", target, type: "ext4" });
   const seen = (...table: typeof volume[]) =>
