@@ -45,7 +45,7 @@ export const command: CommandSpec = {
         } catch (e) {
           if (!(e instanceof IoctlError) || e.errno !== EINVAL) throw e;
           throw invalidValue(
-            `${e.message}: a size can only grow, and not beyond the device that the server sees`,
+            `${e.message}: a size can only grow, and not beyond the device as each host sees it: rescan it everywhere`,
           );
         }
       });

@@ -90,7 +90,10 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     gate,
     log,
     counters,
-    onHealth: healthAnswers(context, () => link.serverTerm, () => fs.trans.commitUnderWay),
+    onHealth: healthAnswers(context, () => link.serverTerm, () => fs.trans.commitUnderWay, [
+      meta,
+      data,
+    ]),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
     whyAvoid: leaderGuard(volume, init, onRefused),
     onFenced: context.onFenced,

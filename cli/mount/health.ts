@@ -4,6 +4,8 @@
  */
 
 import type { Ipv4Addr } from "../../fs/io/env.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { BlockDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
 import { type Pulse, PULSE_MS } from "../../net/health/pulse.ts";
 import { HealthResponder } from "../../net/health/responder.ts";
@@ -18,6 +20,7 @@ export function healthAnswers(
   { init, reactor, tell }: WorkerContext,
   serverTerm: () => number,
   commitUnderWay: () => number,
+  devices: readonly [meta: BlockDevice, data: BlockDevice],
 ) {
   const slot = init.options.quorumSlotNr, responder = new HealthResponder(reactor, slot);
   let followed = 0;
@@ -26,8 +29,22 @@ export function healthAnswers(
     if (slot >= 0 && term !== followed) post(init.serverBox, standBy);
     followed = term;
     tell({ is: "watched", server, term, summary });
-    return responder.answer(summary, commitUnderWay());
+    return responder.answer(summary, commitUnderWay(), devices.map(sizeNow));
   };
+}
+
+/**
+ * Returns the device's size, or the last known one if the kernel does not tell. An image file sets
+ * no limit: it needs no rescan, and asking for its size could block.
+ */
+function sizeNow(device: BlockDevice): number {
+  if (!device.isBlockDevice) return Number.MAX_SAFE_INTEGER;
+  try {
+    device.grow();
+  } catch (e) {
+    if (!(e instanceof FsError)) throw e;
+  }
+  return device.size;
 }
 
 /** Sends pulses when they are due, until the returned function is called. */

@@ -34,8 +34,9 @@ export class HealthResponder {
 
   /**
    * Encodes the answer. `commit` numbers the commit in progress from 1, or is 0 if there is none.
+   * `sizes` are the bytes of the metadata device and of the data device, as this host sees them.
    */
-  answer({ standbys }: HealthSummary, commit: number): Uint8Array {
+  answer({ standbys }: HealthSummary, commit: number, sizes: readonly number[] = []): Uint8Array {
     const isDue = this.#round++ % (this.slot < 0 ? CLIENT_ROUNDS : MEMBER_ROUNDS) === 0;
     let unreachable = 0, tried = 0;
     for (const slot of this.#failures.keys()) {
@@ -51,7 +52,8 @@ export class HealthResponder {
       if (this.#tried.has(slot)) tried |= 1 << slot;
       if (isDue || failures !== 0) void this.#probe(slot, { addr, port });
     }
-    return encodeWords([this.slot + 1, unreachable, tried, commit]);
+    const halves = sizes.flatMap((bytes) => [Math.floor(bytes / 2 ** 32), bytes % 2 ** 32]);
+    return encodeWords([this.slot + 1, unreachable, tried, commit, ...halves]);
   }
 
   async #probe(slot: number, to: Ipv4Addr): Promise<void> {

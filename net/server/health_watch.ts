@@ -60,7 +60,12 @@ interface Answer {
   readonly tried: number;
   /** The number of the commit that is under way; 0: there is none. */
   readonly commit: number;
+  /** The bytes of the metadata and the data device on the client's host. Empty before version 0.6. */
+  readonly sizes: readonly number[];
 }
+
+/** The length of an answer that includes the sizes. */
+const SIZED_ANSWER_BYTES = 32;
 
 /** The health state of one client. Its times are values of `HealthWatch.#now`. */
 interface Watched {
@@ -80,6 +85,8 @@ interface Watched {
 export class HealthWatch {
   readonly #all = new Map<LockHolder | FileLockPeer, Watched>();
   #now = 0;
+  /** The calls of `checkSizes` that wait for newer answers. */
+  #sizeChecks: { readonly due: number; readonly end: () => void }[] = [];
 
   constructor(private readonly env: WatchEnv) {}
 
@@ -143,6 +150,24 @@ export class HealthWatch {
     }
     const payload = encodeSummary(this.summary());
     for (const watched of this.#all.values()) this.#ask(watched, payload);
+    const checks = this.#sizeChecks;
+    this.#sizeChecks = checks.filter(({ due }) => due > this.#now);
+    for (const { due, end } of checks) if (due <= this.#now) end();
+  }
+
+  /**
+   * Calls `then` with a client whose metadata or data device has fewer than `bytes`, or with null.
+   * A device may have grown since the last answer, so a client first gets time to answer again.
+   * The server's own mount is left out, because the store looks at the devices itself.
+   */
+  checkSizes(bytes: readonly number[], then: (short: ServerClient | null) => void): void {
+    const find = () =>
+      this.#all.values().find(({ client, answer }) =>
+        client.rid !== this.env.rid && !client.saidFarewell &&
+        answer?.sizes.some((size, i) => size < bytes[i])
+      )?.client ?? null;
+    if (find() === null) return then(null);
+    this.#sizeChecks.push({ due: this.#now + 2 * ROUND_MS, end: () => then(find()) });
   }
 
   summary(): HealthSummary {
@@ -181,7 +206,14 @@ export class HealthWatch {
       watched.isAsked = false;
       watched.answeredAt = watched.aliveAt = this.#now;
       const next = wordReader(response);
-      const answer = { slot: next() - 1, unreachable: next(), tried: next(), commit: next() };
+      const size = () => next() * 2 ** 32 + next();
+      const answer = {
+        slot: next() - 1,
+        unreachable: next(),
+        tried: next(),
+        commit: next(),
+        sizes: response.length < SIZED_ANSWER_BYTES ? [] : [size(), size()],
+      };
       if (answer.commit !== watched.answer?.commit) watched.commitSince = this.#now;
       watched.answer = answer;
     });

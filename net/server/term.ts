@@ -12,9 +12,16 @@
  */
 
 import { InetAddr, ipv4Text } from "../../format/block.ts";
+import { LG_SIZE, SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, EIO, ENOENT, ENOLINK } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
-import { CMD_FILE_LOCK, CMD_GET_LOG_MERGE, commandName } from "../../format/wire.ts";
+import { viewOf } from "../../format/raw.ts";
+import {
+  CMD_FILE_LOCK,
+  CMD_GET_LOG_MERGE,
+  CMD_RESIZE_DEVICES,
+  commandName,
+} from "../../format/wire.ts";
 import type { Ipv4Addr, TimerId } from "../../fs/io/env.ts";
 import { DeviceError, errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
@@ -407,6 +414,9 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     client.unused = false;
     switch (rule.servedBy) {
       case "store":
+        if (cmd === CMD_RESIZE_DEVICES) {
+          return this.#resize(client, connection, id, payload.slice());
+        }
         return this.#store(client, connection, cmd, id, payload);
       case "locks":
         return this.locks.request(client, id, payload);
@@ -415,6 +425,23 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       case "farewells":
         return this.#farewells.add({ rid: client.rid, id });
     }
+  }
+
+  /** Refuses to grow the volume beyond a mount's devices, since that mount could not write there. */
+  #resize(client: ServerClient, connection: Connection, id: number, payload: Uint8Array): void {
+    // Not NetResizeDevices, whose fields throw for the absurd sizes that the store refuses.
+    const wanted = viewOf(payload);
+    const bytes = [LG_SIZE, SM_SIZE].map((unit, i) =>
+      unit * Number(wanted.getBigUint64(8 * i, true))
+    );
+    this.health.checkSizes(bytes, (short) => {
+      // The client sends its request again to the next server.
+      if (!connection.alive || this.#stopping) return;
+      if (short === null) return this.#store(client, connection, CMD_RESIZE_DEVICES, id, payload);
+      const host = ipv4Text(short.peer.addr);
+      this.#env.log(`the volume does not grow: the node at ${host} sees a smaller device`);
+      connection.respond(CMD_RESIZE_DEVICES, id, EINVAL, null);
+    });
   }
 
   #store(
