@@ -32,6 +32,8 @@ import { holdLookup } from "../../stored/state/requests.ts";
 import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../../stored/state/queues.ts";
 import { lastRehearsals, type RehearsalStatus } from "../../stored/state/rehearsals.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
+import { StoreFence, targetsInUse } from "../../stored/state/store_fence.ts";
+import type { Target } from "../../base/target.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { doubtAboutPoints } from "../../stored/points/restorable.ts";
 import { checkPresence } from "../../stored/copies/presence.ts";
@@ -51,6 +53,7 @@ import {
 } from "../../stored/copies/survey.ts";
 import { longestPins, type ShownPin } from "../requests/pins.ts";
 import { type OfflineStatus, packStatus } from "./pack_status.ts";
+import { unrecordedSince } from "./unrecorded.ts";
 import { areWaitersIgnored, type UnservedHost, unservedHosts } from "./unserved.ts";
 import { heldWriters, type WriterStatus } from "./writers.ts";
 import { isGood, type Safety, safetyOf, stateOn } from "../../stored/copies/safety.ts";
@@ -106,6 +109,11 @@ export interface ArchiveStatus extends Health {
   readonly rulesFlaw: string | null;
   readonly arePinsApplied: boolean;
   readonly newestPoint: number | null;
+  /**
+   * The volume has changes that were made after this time and are in no restore point. Null if it
+   * has none, or if an agent runs.
+   */
+  readonly unrecordedSince: number | null;
   readonly imports: ImportStatus[];
 }
 
@@ -223,6 +231,15 @@ function notingUnreadable(volume: Volume, unreadable: Set<number>): Volume {
   });
 }
 
+/** Throws if the target cannot do what this host's configuration asks of it. */
+async function stateOf(archive: Archive, target: Target): Promise<TargetState> {
+  const id = await requireOwnedByListing(archive, target), { name } = target;
+  if (targetsInUse(archive.policy).includes(name)) {
+    await new StoreFence(archive, name, id).requireOpen();
+  }
+  return await new LastStored(archive, target, id).state();
+}
+
 async function readStatus(
   archive: Archive,
   host: string | undefined,
@@ -234,8 +251,7 @@ async function readStatus(
   const targets: ArchiveStatus["targets"] = await Promise.all(
     archive.targets.entries().map(async ([name, target]) => {
       if (target instanceof ElsewhereTarget) return { name, problem: null, host: target.host };
-      const state = await requireOwnedByListing(archive, target)
-        .then((id) => new LastStored(archive, target, id).state()).catch(rethrowIfFatal);
+      const state = await stateOf(archive, target).catch(rethrowIfFatal);
       return state instanceof FsError
         ? { name, problem: state.message }
         : { name, problem: null, state };
@@ -309,6 +325,7 @@ async function readStatus(
     rulesFlaw: policy.rulesFlaw ?? null,
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
+    unrecordedSince: agents.length > 0 ? null : await unrecordedSince(archive, newestPoint),
     imports: importStatuses(imports, {
       ...safety,
       hasAllCopies: hasAllCopies && !presence?.problems.size,

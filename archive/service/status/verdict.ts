@@ -48,6 +48,8 @@ const LOW_SHARE = 0.1;
 const count = (n: number, what: string): string => `${n} ${what}${n === 1 ? "" : "s"}`;
 const minutes = (ms: number): string => count(Math.floor(ms / MINUTE_MS), "minute");
 const hasKeeper = ({ agents }: ArchiveStatus) => agents.some(({ role }) => role === "keeper");
+const isTooOld = ({ time, settings }: ArchiveStatus, point: number | null): boolean =>
+  point !== null && time - point > 2 * settings.catalogEveryMs + CATALOG_SLACK_MS;
 const joined = (lines: readonly string[]): string | false => lines.length > 0 && lines.join("; ");
 
 export const REASONS: readonly Reason[] = [
@@ -112,11 +114,9 @@ export const REASONS: readonly Reason[] = [
   {
     id: "catalog_old",
     level: "critical",
-    text(s) {
-      const age = s.time - (s.newestPoint ?? s.time);
-      return hasKeeper(s) && age > 2 * s.settings.catalogEveryMs + CATALOG_SLACK_MS &&
-        `the newest restore point is ${minutes(age)} old`;
-    },
+    text: (s) =>
+      hasKeeper(s) && isTooOld(s, s.newestPoint) &&
+      `the newest restore point is ${minutes(s.time - s.newestPoint!)} old`,
   },
   {
     id: "target_tampered",
@@ -131,9 +131,15 @@ export const REASONS: readonly Reason[] = [
   {
     id: "no_agent",
     level: "warning",
-    text: ({ agents, lacksOwnAgent, hasMuteAgent, offline }) =>
-      lacksOwnAgent && !hasMuteAgent && offline.isUsed &&
-      `no agent runs${agents.length > 0 ? " on this host" : ""}, so offline files cannot be read`,
+    text(s) {
+      if (!s.lacksOwnAgent || s.hasMuteAgent) return false;
+      const what = `no agent runs${s.agents.length > 0 ? " on this host" : ""}`;
+      if (s.offline.isUsed) return `${what}, so offline files cannot be read`;
+      return isTooOld(s, s.unrecordedSince) &&
+        `${what}, and the changes of ${
+          minutes(s.time - s.unrecordedSince!)
+        } are in no restore point`;
+    },
   },
   {
     id: "agent_unknown",

@@ -16,7 +16,6 @@ import type { Link, Volume } from "../../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import { NotUnderstoodError } from "../../base/errors.ts";
 import { NEWEST_FORMAT } from "../../base/format.ts";
-import type { Policy } from "../../base/policy/policy.ts";
 import type { HomeValues } from "./home_values.ts";
 import { changeOne, describeOne, ensure, isDirectory, unlessRetained } from "./inodes.ts";
 
@@ -43,8 +42,6 @@ export async function ensureRecordFile(volume: Volume, link: Link): Promise<numb
 
 /** Reads and writes the values of home_values.ts, as JSON in attributes of `.archive/state`. */
 export class Home {
-  readonly #drainsBefore = new WeakMap<Policy, ReadonlySet<string>>();
-
   private constructor(
     private readonly volume: Volume,
     readonly ino: number,
@@ -122,19 +119,6 @@ export class Home {
   }
 
   /**
-   * Returns the ids of the drains that had already emptied their targets when this configuration
-   * was read. The volume is read on the first call for each `policy`, and later calls return the
-   * same set.
-   */
-  async drainsBefore(policy: Policy): Promise<ReadonlySet<string>> {
-    const known = this.#drainsBefore.get(policy);
-    if (known !== undefined) return known;
-    const fences = (await describeOne(this.volume, this.stateIno)).xattrs.entries()
-      .filter(([name]) => name.startsWith(`${PREFIX}drained.`));
-    return this.#drainsBefore.getOrInsert(policy, new Set(fences.map(([, id]) => JSON.parse(id))));
-  }
-
-  /**
    * Sets a value. It becomes durable with the next commit, which also includes all earlier changes
    * of this node.
    */
@@ -175,10 +159,7 @@ async function requirePrivate(volume: Volume, ino: number): Promise<void> {
 
 export async function openArchive(env: ArchiveEnv): Promise<Archive> {
   const home = await Home.find(env.volume), id = await home?.get("id") ?? null;
-  if (home !== null && id !== null) {
-    await home.drainsBefore(env.policy);
-    return { ...env, id, home };
-  }
+  if (home !== null && id !== null) return { ...env, id, home };
   throw new FsError(
     EINVAL,
     "this volume has no archive: run `scoutfs archive init`, or `adopt`. " +

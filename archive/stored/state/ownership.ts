@@ -22,6 +22,7 @@ import { type Archive, Home, PREFIX, setRootOnly } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
 import { LastStored, NO_PACK } from "./last_stored.ts";
 import { PackRecords } from "./pack_records.ts";
+import { StoreFence, targetsInUse } from "./store_fence.ts";
 
 /**
  * An attempt to store a point's head. Each attempt is a separate attribute, so that two processes
@@ -339,7 +340,7 @@ function absence(absent: readonly Target[], replaced: readonly Target[]): Target
 
 /**
  * Creates the volume's archive and labels its targets. It can be repeated, for example to add a
- * target. `replace` names the targets that were lost. If another target also lacks its label and
+ * target, or to use a drained one again. `replace` names the targets that were lost. If another target also lacks its label and
  * its copies, the named targets are still replaced, and then the call throws. `format` is the
  * format for a new archive.
  */
@@ -392,6 +393,9 @@ export async function initArchive(
     const id = found.label?.target ?? await claim(archive, target, found);
     requireDistinct(names, target, id);
     await home.set(`target.${target.name}`, id);
+    if (targetsInUse(env.policy).includes(target.name)) {
+      await new StoreFence(archive, target.name, id).takeDown();
+    }
   }
   await env.volume.sync();
   if (absent.length > 0) throw refusal();

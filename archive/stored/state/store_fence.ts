@@ -8,8 +8,8 @@
  *   then checks for locks. So either the store is refused, or the drain knows of the store.
  * - Locks may not be visible on all nodes. So the storing process checks the fence again after its
  *   store, and a drain lists the target after raising the fence.
- * - A storing process takes the fence down only if its configuration uses the target, and was read
- *   after the drain.
+ * - Only a command takes the fence down: `init`, or a drain onto the target. A configuration that
+ *   uses the target proves nothing, since its host may have been switched off during the drain.
  */
 
 import { newId } from "../../base/env.ts";
@@ -35,7 +35,9 @@ const offsetOf = (text: string): number => parseInt(sha256Of(bytesOfText(text)).
 
 export class DrainedError extends TargetError {
   constructor(name: string) {
-    super(name, "unavailable", "it was drained, and this process has an earlier configuration");
+    const advice =
+      "take it out of the configuration, or run `scoutfs archive init` to use it again";
+    super(name, "unavailable", `it was drained: ${advice}`);
   }
 }
 
@@ -54,14 +56,9 @@ export class StoreFence {
     this.#byte = FIRST_TARGET_BYTE + offsetOf(id);
   }
 
-  /** Throws a `DrainedError` if this process may not store on the target. */
+  /** Throws a `DrainedError` if nothing may be stored on the target. */
   async requireOpen(): Promise<void> {
-    const { home, policy } = this.archive, drain = await home.get(this.#key);
-    if (drain === null) return;
-    const isWantedAgain = targetsInUse(policy).includes(this.name) &&
-      (await home.drainsBefore(policy)).has(drain);
-    if (!isWantedAgain) throw new DrainedError(this.name);
-    await this.takeDown();
+    if (await this.archive.home.get(this.#key) !== null) throw new DrainedError(this.name);
   }
 
   /**

@@ -145,9 +145,6 @@ export class Member implements AsyncDisposable {
   async #look(isReady: boolean): Promise<void> {
     const { archive } = this, { changes } = archive.progress;
     this.#lock ??= await holdLock(archive, this.id);
-    // Record now which targets were drained before this configuration was loaded. Otherwise, after
-    // a reload, the configuration could seem newer than a later drain.
-    await archive.home.drainsBefore(archive.policy);
     // Read the keeper's term before the roster. An agent writes a new term into its roster entry
     // before it acquires that term, so the roster then shows who has it.
     const latest = (await latestTerm(archive))?.nr ?? 0, roster = await readRoster(archive);

@@ -61,6 +61,30 @@ Deno.test("offline files need an agent, and online files do not", async () => {
   });
 });
 
+Deno.test("changes need a restore point, even if nothing is to be copied", async () => {
+  const rig = await Rig.make(), { disk } = rig;
+  const later = () => (rig.now += 2 * HOUR, verdict(rig));
+  assert.equal(await later(), "ok");
+  rig.file("d/f");
+  await rig.copy();
+  assert.equal(await later(), "warning no_agent");
+  const changes = [
+    () => disk.rename(disk.at("d/f"), disk.at("d/g")),
+    // The model leaves a directory's ctime alone unless it is told.
+    () => (disk.editUnretained(disk.at("d/g").parent), disk.remove(disk.at("d/g"))),
+  ];
+  for (const change of changes) {
+    await rig.once();
+    await rig.verify();
+    assert.equal(await later(), "ok");
+    await rig.once();
+    rig.now += MINUTE;
+    change();
+    assert.equal(await verdict(rig), "ok", "the next `run --once` is not overdue yet");
+    assert.equal(await later(), "warning no_agent");
+  }
+});
+
 Deno.test("a host without an agent is not ok, though another host has one", async () => {
   const rig = await Rig.make();
   rig.file("f");
@@ -98,6 +122,18 @@ for (const loss of ["a raw release", "its stamp", "its pack's record", "its copy
     assert.doesNotMatch(await verdict(rig), /offline_without_copy/);
   });
 }
+
+Deno.test("a target that is left out with the only copy of an offline file is critical", async () => {
+  const rig = await Rig.make(["a", "b"], { rules: [rule("", ["a"])] });
+  rig.file("f");
+  await rig.release({ wait: true });
+  await rig.once();
+  delete rig.places.a;
+  rig.set({ rules: [rule("", ["b"])], catalog: { ...rig.policy.catalog, targets: ["b"] } });
+  assert.match(await verdict(rig), /^critical offline_without_copy/);
+  await rig.once();
+  assert.match(await verdict(rig), /^critical offline_without_copy/);
+});
 
 Deno.test("status takes as many steps among many files as among few", async () => {
   const steps = [];

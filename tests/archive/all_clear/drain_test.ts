@@ -2,9 +2,12 @@
 
 import assert from "node:assert/strict";
 import { copyFiles } from "../../../archive/agent/commands.ts";
+import { runOnce } from "../../../archive/agent/run.ts";
+import { archiveStatus } from "../../../archive/service/status/status.ts";
 import type { ArchiveEnv } from "../../../archive/base/env.ts";
 import { writePoint } from "../../../archive/stored/points/point.ts";
 import type { Archive } from "../../../archive/stored/state/home.ts";
+import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { PackRecords } from "../../../archive/stored/state/pack_records.ts";
 import { agentOf } from "../../../archive/agent.ts";
 import { Member } from "../../../archive/transfer/nodes/member.ts";
@@ -142,10 +145,7 @@ allClear("the target can be taken out", declare, {
   },
   undone: {
     async "the target is used again during the last look"(y) {
-      const use = before(/^a: list catalog/, async () => {
-        const archive = await outdated(y);
-        await agentOf(archive).destinations.writable("a");
-      });
+      const use = before(/^a: list catalog/, async () => initArchive(await outdated(y)));
       let isRaised = false;
       const step: Step = async (what) => {
         isRaised ||= RAISING.test(what);
@@ -155,7 +155,7 @@ allClear("the target can be taken out", declare, {
     },
     async "it comes back into the rules, and is drained once more"(y) {
       assert.equal(await answer(y), CLEAR);
-      const between = await outdated(y);
+      const between = await initArchive(await outdated(y));
       await copyNew(y, between);
       assert.ok(y.has(y.packOf("z")));
       assert.equal(await answer(y), CLEAR);
@@ -210,6 +210,19 @@ allClear("the target can be taken out", declare, {
     },
   },
   host: {
+    async "a host that was switched off starts with its old file"(y) {
+      assert.equal(await answer(y), CLEAR);
+      await initArchive(y.env());
+      const had = y.keys("");
+      y.use("a", "b");
+      y.put("z", textOf("z"));
+      for (let runs = 0; runs < 4; runs++, y.now += 3_600_000) await runOnce(await y.open());
+      assert.deepEqual([y.keys(""), y.places.b.packs().length], [had, 2]);
+      const { targets } = await archiveStatus(await y.open());
+      assert.match(targets[0].problem!, /it was drained: take it out .* init/);
+      y.use("b");
+      await takeOut(y, "x", "z");
+    },
     async "the fence outlasts a crash of the drain's node"(y) {
       assert.equal(await answer(y), CLEAR);
       y.disk.crash();

@@ -12,6 +12,7 @@ import { firstMarked, readMarks } from "../../../../archive/stored/state/rules.t
 import { agentOf } from "../../../../archive/agent.ts";
 import { copyPass } from "../../../../archive/transfer/copy/copy_pass.ts";
 import { drain } from "../../../../archive/upkeep/reclaim/drain.ts";
+import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { Rig } from "../../agent/rig.ts";
 import { rule } from "../../model/site.ts";
 import { requireNothingToDo } from "../../sim/amnesia.ts";
@@ -199,6 +200,7 @@ Deno.test("a target that was drained, and is back before a keeper has looked, ge
     await drain(await rig.archive(), { target: "b" });
   });
   assert.equal(rig.places.b.packs().length, 0);
+  await initArchive(rig.env());
   await requireCaughtUp(rig);
 });
 

@@ -7,6 +7,7 @@ import { writePoint } from "../../../../archive/stored/points/point.ts";
 import { DAY_MS } from "../../../../archive/base/policy/units.ts";
 import { drain, type DrainRequest } from "../../../../archive/upkeep/reclaim/drain.ts";
 import { openArchive } from "../../../../archive/stored/state/home.ts";
+import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { PackRecords } from "../../../../archive/stored/state/pack_records.ts";
 import { inspectCatalog, repairCatalog } from "../../../../archive/upkeep/verify/repair_catalog.ts";
 import { verify } from "../../../../archive/upkeep/verify/verify.ts";
@@ -62,6 +63,7 @@ Deno.test("a drained target that is used again gets a whole catalog, without a w
   const [y] = await begin();
   await drained(y);
   y.use("a");
+  await initArchive(y.env());
   y.log.length = 0;
   await y.pack("z");
   assert.deepEqual(y.log.filter((line) => /anew|^warning/.test(line)), [
@@ -74,6 +76,7 @@ Deno.test("verify misses no point on a drained target that is used again", async
   const [y] = await begin();
   await drained(y);
   y.use("a", "b");
+  await initArchive(y.env());
   for (const check of [inspectCatalog, repairCatalog]) {
     assert.deepEqual(await check(await y.open(), "a"), { wasWhole: false, loss: null });
   }
