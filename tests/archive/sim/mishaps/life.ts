@@ -71,12 +71,13 @@ export class MishapLife {
     // By chance alone, a volume seldom has a snapshot to go back to.
     const goesBack = this.seed % 10 === 7;
     if (goesBack) this.#mishaps.takeBackups();
+    // The lives take turns for their first mishap. By chance alone, thirty lives can lack one.
+    const due = [AT_REST[this.seed % AT_REST.length]];
     for (let episode = 0; episode < EPISODES; episode++) {
       await this.#storm(2);
       if (goesBack && episode === 0) await this.#happen("volume goes back");
-      if (this.seed % 10 === 4 && episode === 0) await this.#happen("version goes back");
       for (let left = world.pick([1, 1, 2]); left > 0; left--) {
-        await this.#happen(world.pick(AT_REST));
+        await this.#happen(due.pop() ?? world.pick(AT_REST));
         await this.#look();
         await this.#storm(world.pick([0, 1, 3]));
       }
