@@ -112,6 +112,8 @@ export interface HomeValues {
    */
   "pins.cursor": Position | null;
 
+  /** The `catalog.keep` below which the keeper does not reclaim (reclaim/shortened_keep.ts). */
+  "reclaim.keep": number;
   /** When the keeper last reclaimed. */
   "reclaim.at": number;
   /** When the keeper is to resume reclaiming, for the packs that it postponed. */

@@ -72,6 +72,7 @@ import { markMissing, NewestCopies } from "../verify/reconcile.ts";
 import { Gate, type OnRefusedRemoval } from "./gate.ts";
 import { Unneeded } from "./unneeded.ts";
 import { repack } from "./repack.ts";
+import { acceptKeep, shortenedKeep } from "./shortened_keep.ts";
 import { orderThaw } from "../../transfer/read/thaw.ts";
 import { type InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
 import { unreadableCatalog } from "../../stored/catalog/advice.ts";
@@ -131,6 +132,7 @@ export async function reclaim(
   const pass = new ReclaimPass(agent, inventory, live, options), { clock, home } = archive;
   const { dryRun = false, audits = false } = options, at = clock.now();
   await pass.requireReady();
+  if (!dryRun && options.term === undefined) await acceptKeep(archive);
   if (!audits && !await needsWholePass(archive, dryRun)) {
     announce(nothing());
     return dryRun ? null : nothing();
@@ -165,7 +167,10 @@ const revived = (stored: readonly StoredProblem[] = []): Problem[] =>
  */
 export async function reclaimIfDue(archive: Archive, term?: Term): Promise<Problem[]> {
   const { home, policy: { reclaim: { everyMs } } } = archive;
+  // Note the period even while reclaiming is off, since one edit may turn it on and shorten `keep`.
+  const shortened = await shortenedKeep(archive);
   if (everyMs === null) return [];
+  if (shortened !== null) return [shortened];
   const standing = async () => revived((await home.get("reclaim.audit"))?.problems);
   await passIfDue(archive, everyMs, { term, audits: (await standing()).length > 0 });
   return await standing();

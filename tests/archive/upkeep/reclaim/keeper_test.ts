@@ -9,7 +9,9 @@ import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { reconcileAll } from "../../../../archive/upkeep/verify/reconcile.ts";
 import { Rig } from "../../agent/rig.ts";
 import { ModelPlace } from "../../model/target.ts";
-import { before } from "./yard.ts";
+import { reclaimIfDue } from "../../../../archive/upkeep/reclaim/reclaim.ts";
+import { takeTerm } from "../../../../archive/stored/state/term.ts";
+import { before, textsOf, Yard } from "./yard.ts";
 
 Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog, and goes on", async () => {
   const rig = await Rig.make(), { catalog, reclaim, verify } = rig.policy, { a } = rig.places;
@@ -40,6 +42,29 @@ Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog,
     await rig.sleep(60_000);
     assert.deepEqual([a.packs().length, [...alerts], done.verified.files > 0], [1, [], true]);
   });
+});
+
+Deno.test("after catalog.keep was shortened, the keeper waits for a `reclaim` by hand", async () => {
+  const y = await Yard.begin(), term = await takeTerm(await y.open());
+  const nextDay = async () => {
+    y.now += DAY_MS;
+    return (await reclaimIfDue(await y.open(), term)).map(({ cause }) => cause.message).join();
+  };
+  await y.pack("x");
+  const hadX = await y.run();
+  assert.equal(await nextDay(), "");
+  y.remove("x");
+  await y.pack("y");
+  const { catalog, reclaim } = y.policy, shorter = { ...catalog, keepMs: 90 * 60_000 };
+  y.set({ catalog: shorter, reclaim: { ...reclaim, everyMs: DAY_MS } });
+  await y.plan();
+  for (const _ of [1, 2]) assert.match(await nextDay(), /catalog.keep was shortened/);
+  assert.deepEqual(await y.textsAt(hadX), textsOf("x"));
+  y.set({ catalog });
+  assert.equal(await nextDay(), "");
+  y.set({ catalog: shorter });
+  assert.equal((await y.reclaim()).merge.length, 1);
+  assert.equal(await nextDay(), "");
 });
 
 Deno.test("a keeper that never reclaims alerts too, until clock and catalog are right again", async () => {
