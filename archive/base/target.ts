@@ -52,6 +52,16 @@ export interface Media {
   drain(barcode: string, options: { dryRun: boolean }): Promise<{ objects: number; bytes: number }>;
 }
 
+export interface TargetKeys {
+  /** Returns the public keys that new objects are encrypted for. The first is the writer's. */
+  recipients(): Promise<readonly string[]>;
+  /**
+   * Throws unless this host can read the target's first label, and objects that were stored with
+   * each of these results of `recipients`.
+   */
+  requireReadable(used: readonly (readonly string[])[]): Promise<void>;
+}
+
 /**
  * Manages the locks of a target that locks each object as it stores it. An object cannot be removed
  * until its lock expires, except with a special permission in the lock mode `governance`.
@@ -137,6 +147,8 @@ export interface Target extends Disposable {
   readonly unfiltered?: Target;
   /** Set for an encrypted or compressed target: the same objects, as they are stored. */
   readonly raw?: Target;
+  /** Set for an encrypted target. */
+  readonly ageKeys?: TargetKeys;
   /** Set for a directory or a bucket. */
   server?: TargetServer | undefined;
   /** Returns the real paths or addresses of what the target depends on: its objects and its key. */

@@ -33,6 +33,7 @@ import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../../stored/st
 import { lastRehearsals, type RehearsalStatus } from "../../stored/state/rehearsals.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import { StoreFence, targetsInUse } from "../../stored/state/store_fence.ts";
+import { requireKeys } from "../../stored/state/used_keys.ts";
 import type { Target } from "../../base/target.ts";
 import { ElsewhereTarget } from "../../base/elsewhere.ts";
 import { doubtAboutPoints } from "../../stored/points/restorable.ts";
@@ -237,6 +238,7 @@ async function stateOf(archive: Archive, target: Target): Promise<TargetState> {
   if (targetsInUse(archive.policy).includes(name)) {
     await new StoreFence(archive, name, id).requireOpen();
   }
+  await requireKeys(archive, target, id);
   return await new LastStored(archive, target, id).state();
 }
 

@@ -30,6 +30,7 @@ import { LastStored } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, PackRecords } from "../state/pack_records.ts";
 import { noteShortLocks } from "../state/short_locks.ts";
+import { noteKeys, requireKeys } from "../state/used_keys.ts";
 import { DrainedError, StoreFence } from "../state/store_fence.ts";
 import { tapesOf } from "../../base/media.ts";
 import {
@@ -109,11 +110,14 @@ export class Destinations {
   }
 
   /**
-   * Returns the target's id if it answers and is ours. Otherwise raises an alert and returns the
-   * error.
+   * Returns the target's id if it answers and is ours, and this host has its keys. Otherwise raises
+   * an alert and returns the error.
    */
   async reach(name: string): Promise<string | FsError> {
-    const id = await requireOwned(this.archive, name).catch(rethrowIfFatal);
+    const { archive } = this;
+    const id = await requireOwned(archive, name)
+      .then((id) => requireKeys(archive, archive.targets.get(name)!, id).then(() => id))
+      .catch(rethrowIfFatal);
     this.#unreached[id instanceof FsError ? "add" : "delete"](name);
     if (id instanceof FsError) this.#noteState(name, id);
     else if (!this.#problems.has(name)) this.#noteState(name, null);
@@ -295,6 +299,7 @@ export class Destinations {
       return await unlessStalled(target, async () => {
         const fence = new StoreFence(this.archive, name, id);
         await using _storing = await fence.beginStoring();
+        await noteKeys(this.archive, target, id);
         const written = await write(target, id);
         await fence.requireOpen();
         return written;

@@ -23,6 +23,7 @@ import type { Archive } from "../state/home.ts";
 import { replacingInodes } from "../state/name_notes.ts";
 import { CHANGING, FOREVER, START } from "../state/queues.ts";
 import { StoreFence } from "../state/store_fence.ts";
+import { noteKeys } from "../state/used_keys.ts";
 import { isAccountedFor } from "../state/unread.ts";
 import { IndexError } from "../../base/database.ts";
 import { KeptIndex } from "../index/open.ts";
@@ -158,6 +159,7 @@ class PointWriter {
     await this.#eachTarget(async (name) => {
       const id = (await home.get(`target.${name}`))!;
       storing.use(await new StoreFence(this.archive, name, id).beginStoring());
+      await noteKeys(this.archive, this.archive.targets.get(name)!, id);
     });
     await this.#findBaseline();
     const suspects = await home.get("catalog.suspects") ?? [];

@@ -36,6 +36,8 @@ export interface HomeValues {
   [key: `stored.${string}`]: string | null;
   /** By target id: the random id of the drain that has emptied the target (store_fence.ts). */
   [key: `drained.${string}`]: string | null;
+  /** By target id: each list of public keys that objects there were encrypted for (used_keys.ts). */
+  [key: `keys.${string}`]: readonly (readonly string[])[];
   /** By target id: the checksum of the configuration that was stored there last. */
   [key: `configuration.${string}`]: string;
   /**

@@ -116,11 +116,7 @@ export class Keyring {
     if (origin === null) {
       throw new DamageError("its encryption header is damaged, or was not made by this archive");
     }
-    const identity = this.identities.find(({ publicKey }) => origin.recipients.includes(publicKey));
-    if (identity === undefined) {
-      const lacking = `${this.settings.encrypt} has no such key: add it to that file`;
-      throw this.#refusal(`${key} is encrypted for ${origin.recipients.join(" and ")}; ${lacking}`);
-    }
+    const identity = this.#identityAmong(key, origin.recipients);
     if (fileKey === null || !isGenuine(identity, stanza!.body, { origin, key, fileKey })) {
       throw new DamageError("its encryption header was changed, or belongs to another object");
     }
@@ -128,7 +124,24 @@ export class Keyring {
     return { ...origin, fileKey };
   }
 
-  #requireExpected(key: string, { writer, compression }: StanzaFields): void {
+  /** Throws unless objects for these recipients can be read. The first recipient wrote them. */
+  requireReadable(recipients: readonly string[]): void {
+    const what = "a part of it";
+    this.#identityAmong(what, recipients);
+    this.#requireExpected(what, { writer: recipients[0], compression: this.#compression });
+  }
+
+  #identityAmong(what: string, recipients: readonly string[]): AgeIdentity {
+    const identity = this.identities.find(({ publicKey }) => recipients.includes(publicKey));
+    if (identity !== undefined) return identity;
+    const lacking = `${this.settings.encrypt} has no such key: add it to that file`;
+    throw this.#refusal(`${what} is encrypted for ${recipients.join(" and ")}; ${lacking}`);
+  }
+
+  #requireExpected(
+    key: string,
+    { writer, compression }: Pick<StanzaFields, "writer" | "compression">,
+  ): void {
     const { identities, settings: { writers = [] } } = this;
     if (!writers.includes(writer) && !identities.some(({ publicKey }) => publicKey === writer)) {
       const advice = "if that key was yours, add it to `writers`; if not, the object is forged";

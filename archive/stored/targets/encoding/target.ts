@@ -34,6 +34,7 @@ import {
   type RemovableTarget,
   sourceOf,
   type StoreBatch,
+  type TargetKeys,
 } from "../../../base/target.ts";
 import type { EncodingSettings } from "../../../base/policy/schema.ts";
 import { ageCodec, readAgeHead } from "./age.ts";
@@ -86,12 +87,15 @@ export class EncodedTarget implements RemovableTarget {
   readonly readCost: ReadCost;
   readonly raw: RemovableTarget;
   readonly media?: Media;
+  readonly ageKeys?: TargetKeys;
   readonly locks: ObjectLocks | undefined;
   readonly beginBatch?: () => StoreBatch;
   readonly #codecs: Codec[] = [];
   readonly #heads = new Recent<EncodedHead>(RECENT_HEADS);
   readonly #blocks = new Recent<Uint8Array>(RECENT_BLOCKS);
   #lastHeadId = 0;
+  /** The keys that are known to open the first label. */
+  #provenKeys: Keyring | undefined;
   #keyring: { keys: Keyring; version: string } | undefined;
 
   constructor(
@@ -106,7 +110,13 @@ export class EncodedTarget implements RemovableTarget {
     this.locks = inner.locks;
     if (inner.media !== undefined) this.media = inner.media;
     if (inner.beginBatch !== undefined) this.beginBatch = () => this.#batch(inner.beginBatch!());
-    if (settings.encrypt !== undefined) this.#codecs.push(ageCodec(() => this.#keys()));
+    if (settings.encrypt !== undefined) {
+      this.#codecs.push(ageCodec(() => this.#keys()));
+      this.ageKeys = {
+        recipients: async () => (await this.#keys()).recipients,
+        requireReadable: (used) => this.#requireReadable(used),
+      };
+    }
     if (settings.compress !== undefined) this.#codecs.push(zstdCodec(options.spool));
   }
 
@@ -147,7 +157,7 @@ export class EncodedTarget implements RemovableTarget {
   }
 
   async #tellKeys(): Promise<void> {
-    const keyring = await this.#keys(), { name, inner, options: { monitor } } = this;
+    const keyring = await this.#keys(), { name, options: { monitor } } = this;
     monitor.log(
       `target ${name} is encrypted for ${keyring.recipients.join(" and ")}. Keep a copy of ` +
         `${this.settings.encrypt} away from this host and this target: without a key nothing ` +
@@ -156,17 +166,30 @@ export class EncodedTarget implements RemovableTarget {
     if (hostCipher() === runtimeCipher) {
       monitor.log("this host lacks OpenSSL's ChaCha20-Poly1305, so encrypting takes longer");
     }
-    const key = await firstLabel(inner);
-    if (key === null) return;
-    const stored = await Array.fromAsync(inner.read(key), (chunk) => new Uint8Array(chunk));
-    const first = await readAgeHead(new Bytes(chunksOf(sourceOf(Buffer.concat(stored)))))
-      .then(({ header }) => keyring.openHeader(key, header)).catch(nullIfDamaged);
+    const first = await this.#openFirstLabel(keyring);
     for (const later of keyring.recipients.filter((r) => first?.recipients.includes(r) === false)) {
       monitor.log(
         `warning: target ${name}: ${later} does not open what was stored before it was added: ` +
           "keep the earlier keys, or drain the target onto a new one",
       );
     }
+  }
+
+  /** Returns the header of the first label, or null if there is none or it is damaged. */
+  async #openFirstLabel(keyring: Keyring) {
+    const { inner } = this, key = await firstLabel(inner);
+    if (key === null) return null;
+    const stored = await Array.fromAsync(inner.read(key), (chunk) => new Uint8Array(chunk));
+    return await readAgeHead(new Bytes(chunksOf(sourceOf(Buffer.concat(stored)))))
+      .then(({ header }) => keyring.openHeader(key, header)).catch(nullIfDamaged);
+  }
+
+  async #requireReadable(used: readonly (readonly string[])[]): Promise<void> {
+    const keyring = await this.#keys();
+    for (const recipients of used) keyring.requireReadable(recipients);
+    // A restored volume has no notes of what its predecessors stored, but the first label has.
+    if (this.#provenKeys !== keyring) await this.#openFirstLabel(keyring);
+    this.#provenKeys = keyring;
   }
 
   // ---- storing ----

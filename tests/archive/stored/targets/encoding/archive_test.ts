@@ -5,6 +5,7 @@ import { Buffer } from "node:buffer";
 import { ANY_OBJECT } from "../../../../../archive/base/json.ts";
 import { readDocument } from "../../../../../archive/stored/catalog/objects.ts";
 import type { EncodingSettings } from "../../../../../archive/base/policy/schema.ts";
+import { archiveStatus } from "../../../../../archive/service/status/status.ts";
 import { drain } from "../../../../../archive/upkeep/reclaim/drain.ts";
 import { adopt } from "../../../../../archive/transfer/restore/adopt.ts";
 import { initArchive } from "../../../../../archive/stored/state/ownership.ts";
@@ -172,6 +173,32 @@ Deno.test("a key that was taken out too early leaves its copies verified", async
   settings.a.encrypt = joined(KEY, OTHER);
   assert.equal(await rig.stage(), "f done");
   file.reads();
+});
+
+Deno.test("a key that is missing from the file stops releasing, and shows in the status", async () => {
+  for (const [left, lacking] of [[KEY, OTHER], [OTHER, KEY]]) {
+    const settings = { a: { encrypt: KEY.file } }, rig = await rigWith(settings);
+    const problem = async () => (await archiveStatus(await rig.archive())).targets[0].problem;
+    const old = rig.file("old");
+    await rig.copy();
+    settings.a.encrypt = joined(OTHER, KEY);
+    const recent = rig.file("recent");
+    await rig.copy();
+    if (lacking === KEY) {
+      // The newest label gets the new key, and the volume is like one that has noted no keys.
+      await adopt(rig.env());
+      const { home } = await rig.archive();
+      await home.set(`keys.${await home.get("target.a")}`, []);
+    }
+    assert.equal(await problem(), null);
+    settings.a.encrypt = left.file;
+    assert.match(`${await problem()}`, new RegExp(`encrypted for ${lacking.publicKey}`));
+    await rig.release();
+    assert.deepEqual([old.isOffline(), recent.isOffline()], [false, false]);
+    settings.a.encrypt = joined(OTHER, KEY);
+    await rig.release();
+    assert.deepEqual([old.isOffline(), recent.isOffline(), await problem()], [true, true, null]);
+  }
 });
 
 Deno.test("a cut or swapped pack releases nothing, and is repaired from another target", async () => {
