@@ -90,6 +90,7 @@ function agentCommands(c: Command, perform: Perform): void {
       "with --mount: the bucket instead; its keys are in s3.key, beside the file",
     )
     .option("--encrypt <file>", "with --mount: encrypt the copies with this key of age-keygen")
+    .option("--plain", "accept a new bucket without encryption; needed with --s3, and for http://")
     .option(
       "--spool <path>",
       "with --mount: a local directory for work in progress (default: /var/spool/scoutfs)",

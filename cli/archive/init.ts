@@ -7,6 +7,7 @@ import { type Config, parseConfig } from "../../archive/base/policy/config.ts";
 import { requireSoundRules } from "../../archive/base/policy/policy.ts";
 import { DEFAULT_SPOOL } from "../../archive/base/policy/schema.ts";
 import { extendLocksIfDue } from "../../archive/upkeep/reclaim/locks.ts";
+import { Home } from "../../archive/stored/state/home.ts";
 import { initArchive } from "../../archive/stored/state/ownership.ts";
 import { errnoOfCall, reasonOfCall } from "../../archive/stored/targets/disk_file.ts";
 import { bytesOfText } from "../../format/text.ts";
@@ -24,6 +25,7 @@ interface InitOptions extends DryRun {
   readonly directory?: string;
   readonly s3?: string;
   readonly encrypt?: string;
+  readonly plain?: boolean;
   readonly spool?: string;
   readonly replace?: readonly string[];
   readonly format?: string;
@@ -148,6 +150,22 @@ function requireLockedPoints({ targets, policy }: Config): void {
   throw invalidValue(`no restore point would be locked: add ${locked[0]} to catalog.targets`);
 }
 
+const LOOPBACK = /^(localhost|127(\.\d+){3}|\[::1\])$/;
+
+/** Throws if a new target's packs would cross the network with neither TLS nor encryption. */
+async function requirePrivateTransport({ config, volume }: HostEnv): Promise<void> {
+  const home = await Home.find(volume);
+  for (const [name, target] of config.targets) {
+    if (!("s3" in target) || target.encrypt !== undefined) continue;
+    const { protocol, hostname } = new URL(target.s3.endpoint);
+    if (protocol !== "http:" || LOOPBACK.test(hostname) || await home?.get(`target.${name}`)) {
+      continue;
+    }
+    const advice = "use https://, set `encrypt`, or accept that with --plain";
+    throw invalidValue(`target ${name}: all files would cross the network unencrypted: ${advice}`);
+  }
+}
+
 export async function init(report: Report, options: InitOptions): Promise<void> {
   const { mount, directory, s3, spool, replace = [], format, dryRun } = options;
   if (format !== undefined && !(/^[1-9]$/.test(format) && +format <= NEWEST_FORMAT)) {
@@ -161,6 +179,14 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
       "writing a configuration needs both --mount and --directory, or --mount and --s3",
     );
   }
+  if (options.encrypt !== undefined && options.plain) {
+    throw new UsageError("--encrypt and --plain exclude each other");
+  }
+  if (s3 && options.encrypt === undefined && !options.plain) {
+    throw new UsageError(
+      "--s3 needs --encrypt with a key file, or --plain to let the bucket's provider read all files",
+    );
+  }
   const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
   requireSoundRules(config.policy);
   requireLockedPoints(config);
@@ -171,6 +197,7 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
     if ("s3" in one && one.credentials !== undefined) requirePrivateCredentials(one.credentials);
   }
   await using env = await openEnv(config, report.monitor);
+  if (!options.plain) await requirePrivateTransport(env);
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
   if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));
   const isNew = text !== null && writeNew(path, text);

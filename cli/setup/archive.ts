@@ -105,6 +105,7 @@ export function planArchive(
     );
   }
   const initArgs = ["--mount", mountpoint, isBucket ? "--s3" : "--directory", place];
+  if (isBucket && plain) initArgs.push("--plain");
   if (!encrypt) return { initArgs, files: [], warnings };
   return {
     initArgs: [...initArgs, "--encrypt", KEY],

@@ -45,6 +45,21 @@ adminTest(
 );
 
 adminTest(
+  "init makes no bucket plain unasked",
+  String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
+  fails 64 'needs --encrypt .* or --plain' archive init --mount $MNT --s3 https://127.0.0.1:1/b
+  fails 64 'exclude each other' archive init --mount $MNT --s3 https://127.0.0.1:1/b --plain --encrypt k
+  test ! -e $TOML; configure nas; archive init
+  echo 'target.far = { s3 = "http://s3.invalid/b", credentials_command = "echo a:b" }' >>$TOML
+  refused 'target far: .* unencrypted' archive init --dry-run
+  archive init --dry-run --plain
+  sed -i 's,s3.invalid,127.0.0.1:1,' $TOML; archive init --dry-run
+  # A target that is already in use stays as it is.
+  sed -i '/^target.nas/d; s/^target.far/target.nas/; s,127.0.0.1:1,s3.invalid,' $TOML
+  archive init --dry-run; down`,
+);
+
+adminTest(
   "init refuses unlocked restore points, and a target in memory unless the volume is there too",
   String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
   mkdir ram; mount -t tmpfs ram ram; ln -s ram link

@@ -129,7 +129,7 @@ const BUCKET = String.raw`
   refused 'add --encrypt.*or add --plain' --archive $url
   refused 'exclude each other' --archive $url --plain --encrypt
   refused 'need --archive' --encrypt
-  unchanged setup -n --archive $url --plain; grep "init .* --s3 $url$" said
+  unchanged setup -n --archive $url --plain; grep "init .* --s3 $url --plain$" said
   unchanged setup -n --archive $url --encrypt; grep "init .* --encrypt $key$" said
   # The unit counts as started, so setup makes the key, and then init finds no volume.
   tool systemctl 'case $* in *LoadState*) echo loaded;; *ActiveState*) [ -e did ] && echo active || echo inactive;;
