@@ -25,7 +25,7 @@ import { ConfigWatch } from "./config_watch.ts";
 import { configBytes, openEnv } from "../env.ts";
 import { uidOf, withUsers } from "../users.ts";
 import { QuestionService } from "../sockets/question_server.ts";
-import { Reloader, requireOneTapeHost } from "./reload.ts";
+import { Reloader, requireOneKeeper } from "./reload.ts";
 import { RequestCalls } from "../sockets/request_server.ts";
 import { socketNamesOf } from "../sockets/socket_client.ts";
 import { SocketServer } from "../sockets/socket_server.ts";
@@ -122,7 +122,7 @@ export class AgentDaemon implements AsyncDisposable {
       () => ending.abort(new Unmounted("it was unmounted")),
     );
     const archive = await openArchive(env);
-    if (!this.#hasRun) await requireOneTapeHost(archive);
+    if (!this.#hasRun) await requireOneKeeper(archive, config);
     this.#hasRun = true;
     monitor.clear("mount");
     monitor.dropAll();

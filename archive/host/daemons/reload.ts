@@ -18,17 +18,28 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { type HostEnv, requireOutside } from "../env.ts";
 import { OpenTargets } from "../open_targets.ts";
 
+/** Says which host `keeper` must name, if only one host may be the keeper and none is chosen. */
+function neededKeeper({ targets, policy: { keepers, catalog } }: Config): string | null {
+  for (const [name, target] of keepers?.length === 1 ? [] : targets) {
+    // A second host would mistake its own devices for the configured drives.
+    if ("drives" in target) return `the host with the tapes of ${name}`;
+    if ("s3" in target && !target.conditional_writes && catalog.targets.includes(name)) {
+      return `one host, since two could overwrite each other's restore points on ${name}`;
+    }
+  }
+  return null;
+}
+
 /**
- * Throws if there is a tape target, `keeper` is not set, and an agent runs on another host. A
- * single host does not need `keeper`. But a second host would mistake its own devices for the
- * configured drives.
+ * Throws if a target allows only one host as the keeper, `keeper` does not name one, and an agent
+ * runs on another host. A single host does not need `keeper`.
  */
-export async function requireOneTapeHost(archive: Archive): Promise<void> {
-  const tape = archive.targets.values().find((target) => target.media !== undefined);
-  if (tape === undefined || archive.policy.keepers !== null) return;
+export async function requireOneKeeper(archive: Archive, config: Config): Promise<void> {
+  const needed = neededKeeper(config);
+  if (needed === null) return;
   const other = (await runningAgents(archive)).find(({ host }) => host !== Deno.hostname());
   if (other === undefined) return;
-  const advice = `on all nodes, set keeper = "HOST" to the host with the tapes of ${tape.name}`;
+  const advice = `on all nodes, set keeper = "HOST" to ${needed}`;
   throw new FsError(EINVAL, `an agent runs on ${other.host} too: ${advice}`);
 }
 
@@ -74,7 +85,7 @@ export class Reloader implements AsyncDisposable {
     if (!isAsked) await requireDrained({ ...this.archive, ...this.inForce() }, leftOut);
     await this.#open.replace(config, async (next, changed) => {
       const archive = { ...this.archive, ...next };
-      await requireOneTapeHost(archive);
+      await requireOneKeeper(archive, config);
       for (const target of changed) {
         if (!(target instanceof ElsewhereTarget)) await requireOwned(archive, target.name);
       }
