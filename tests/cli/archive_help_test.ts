@@ -70,7 +70,10 @@ procedureTest(
     "$DENO" run -A --no-check --preload $CHECKOUT/tests/archive/golden/stored_tapes.ts $CHECKOUT/scoutfs.ts "$@"
   }
   ${examples("tape label", "tape", "tape list", "tape save", "tape rebuild", "tape disable")}
-  ${examples("tape enable", "tape test", "tape export", "tape import")}
+  ${examples("tape enable", "tape test")}
+  # No labelled cartridge stays in the library.
+  fails 1 'exported to mail slot.*newest catalog is not' ${examples("tape export")}
+  ${examples("tape import")}
   # A second target is kept off these cartridges, unless it is in another library.
   echo 'same = { changer = "/srv/changer", drives = ["/srv/drive2"], records = "/srv/same.db" }' >>$TOML
   echo 'apart = { changer = "/srv/changer3", drives = ["/srv/drive3"], records = "/srv/apart.db" }' >>$TOML

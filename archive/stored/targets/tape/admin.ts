@@ -254,19 +254,22 @@ export class TapeAdmin {
     return true;
   }
 
-  /** Only warns if saving fails, since that failure may be the reason for exporting a cartridge. */
-  async #saveOrWarn(where: string): Promise<void> {
-    await this.save().catch((e: unknown) => {
+  /**
+   * Raises an alert if saving fails, which makes the command fail at its end. It does not throw,
+   * since that failure may be the reason for exporting a cartridge.
+   */
+  async #saveOrAlert(where: string): Promise<void> {
+    const { monitor } = this.cartridgeSet.env, subject = "saving the catalog";
+    await this.save().then(() => monitor.clear(subject), (e: unknown) => {
       if (!(e instanceof TapeError)) throw e;
-      const { monitor } = this.cartridgeSet.env;
-      monitor.log(`warning: the newest catalog is not ${where}: ${e.message}`);
+      monitor.raise(subject, `the newest catalog is not ${where}: ${e.message}`);
     });
   }
 
   async export(barcodes: readonly string[]): Promise<void> {
     const { cartridgeSet } = this, { records } = cartridgeSet;
     if (barcodes.some((barcode) => this.#tapes.known(barcode)?.state === "open")) {
-      await this.#saveOrWarn("on tape");
+      await this.#saveOrAlert("on tape");
     }
     await this.#tapes.each(barcodes, async (barcode) => {
       const element = (await this.#tapes.inventory()).get(barcode),
@@ -295,7 +298,7 @@ export class TapeAdmin {
     });
     // A rebuild learns of an absent cartridge only from a checkpoint in the library, so write one now.
     if (this.#tapes.library !== null && barcodes.some((barcode) => this.#tapes.known(barcode))) {
-      await this.#saveOrWarn("on a cartridge in the library");
+      await this.#saveOrAlert("on a cartridge in the library");
     }
   }
 

@@ -80,6 +80,8 @@ export interface OpenDrive {
   readonly isReserved: boolean;
   /** Log lines about the modes in which the drive was found (modes.ts). */
   readonly modeNotes: readonly string[];
+  /** Whether the drive says that its cartridge can never be erased. Absent if it cannot be asked. */
+  isWorm?(): Promise<boolean>;
   /**
    * Returns the number of file marks before the current position, or null if the drive does not
    * report it.

@@ -94,6 +94,12 @@ export async function writeRefusal(drive: ScsiDevice): Promise<DeviceError | nul
   return null;
 }
 
+/** The drive is in this mode while it holds a cartridge that can be written only once. */
+const WORM: Mode = { name: "WORM mode", page: [0x1d, 0], bits: [[2, 0x01]] };
+
+export const hasWormCartridge = async (drive: ScsiDevice): Promise<boolean> =>
+  await pageIfOn(drive, WORM) !== null;
+
 const STATUS_BYTES = 24, ENCRYPTION_MODE_AT = 5;
 const ENCRYPTION_STATUS = [0xa2, 0x20, 0, 0x20, 0, 0, 0, 0, 0, STATUS_BYTES, 0, 0];
 

@@ -148,6 +148,11 @@ class DriveTest implements Disposable {
       );
     }
     if (drive.isProtected) throw new TapeError(`${barcode} is write-protected`);
+    if (await drive.isWorm?.()) {
+      throw new TapeError(
+        `${barcode} is a WORM cartridge, which the test would use up: name another`,
+      );
+    }
     return `${barcode} in ${secondsText(ms)}`;
   }
 

@@ -32,6 +32,7 @@ import {
 import {
   blockProtectionFailure,
   encryptionRefusal,
+  hasWormCartridge,
   PROTECTED_RECORD_BYTES,
   setModes,
   writeRefusal,
@@ -240,6 +241,7 @@ class OpenSt implements OpenDrive {
     return true;
   }
 
+  isWorm = () => hasWormCartridge(this);
   rewind = () => this.#move("rewind", commandOf(OP.REWIND));
   eject = () => this.#move("eject", commandOf(OP.LOAD_UNLOAD));
   spaceFiles = (count: number) => this.#move("find a file", commandOf(OP.SPACE, FILE_MARKS, count));

@@ -317,7 +317,8 @@ export class ModelDrive {
 
   /** With the bit which says that it can be saved. */
   #tellPage([, , code, subpage]: Uint8Array, into: Uint8Array): void {
-    const page = this.#page(code, subpage);
+    const isWorm = Number(this.cartridge?.isWorm);
+    const page = code === 0x1d ? modePage(32, 0x1d, 30, isWorm) : this.#page(code, subpage);
     into.set([0, 6 + page.length, 0, 0x10, 0, 0, 0, 0, ...page.with(0, page[0] | 0x80)]);
   }
 

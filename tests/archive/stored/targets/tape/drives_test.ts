@@ -209,6 +209,14 @@ Deno.test("tape: `test` tries each drive, and its cartridge can be labelled afte
   assert.match(await label(site), /^done.*\ndone/);
 });
 
+Deno.test("tape: `test` leaves a WORM cartridge blank", async () => {
+  await using site = new TapeSite({ cartridges: 1 });
+  const cartridge = site.library.get("A01");
+  cartridge.isWorm = true;
+  assert.match(await tested(site, ["A01"]), /^failed .* load: A01 is a WORM cartridge/m);
+  assert.equal(cartridge.items.length, 0);
+});
+
 Deno.test("tape: `test` finds a bad spot, and writes to no cartridge that is in use", async () => {
   await using site = new TapeSite({ cartridges: 3 });
   const { library } = site;

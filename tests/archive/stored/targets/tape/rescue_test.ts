@@ -165,7 +165,10 @@ for (const [what, tryToRebuild] of Object.entries(INCOMPLETE_REBUILDS)) {
     putBack();
     await tryToRebuild(site);
     await site.admin((admin) => admin.export(["A01"]));
-    assert.match(site.log.join("\n"), /newest catalog is not .* has not read all cartridges yet/);
+    assert.match(
+      site.log.join("\n"),
+      /error: the newest catalog is not .* has not read all cartridges yet/,
+    );
     await assert.rejects(site.admin((admin) => admin.save()), /has not read all cartridges yet/);
     await site.admin((admin) => admin.import([]));
     assert.doesNotMatch(await rebuild(site), /failed/);
