@@ -51,6 +51,9 @@ async function isOffline(path: string): Promise<boolean> {
   return length === 1 && String.fromCharCode(value[0]) === "1";
 }
 
+/** Whether standard error is a file with offline data. */
+export const isLogOffline = (): Promise<boolean> => isOffline("/proc/self/fd/2");
+
 /**
  * Explains the wait, if the configuration file is offline. A restore leaves it so. The file is not
  * refused, because an agent that is already running will stage it.

@@ -8,7 +8,7 @@ import { openArchive } from "../../archive/stored/state/home.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
 import { AgentDaemon, failureLogOf } from "../../archive/host/daemons/agent.ts";
-import { warnIfOffline } from "../../archive/host/agent_files.ts";
+import { isLogOffline, warnIfOffline } from "../../archive/host/agent_files.ts";
 import { envOf } from "../../archive/host/env.ts";
 import { amountText, durationText } from "./progress.ts";
 import type { Report } from "./report.ts";
@@ -45,7 +45,7 @@ export async function onePass(report: Report): Promise<void> {
 
 export async function serve(configPath: string, stageOnly: boolean): Promise<void> {
   const stop = new AbortController(), overdue = Promise.withResolvers<void>();
-  const monitor = new Monitor(daemonLog());
+  const monitor = new Monitor(daemonLog({ isOffline: await isLogOffline() }));
   await warnIfOffline(configPath, monitor);
   await using service = new AgentDaemon(configPath, monitor, stageOnly, stop.signal);
   using cleanup = new DisposableStack();

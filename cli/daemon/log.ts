@@ -12,13 +12,18 @@ export const logText = (line: string): string => line.split("\n").map(printable)
 
 export const timed = (line: string): string => `${new Date().toISOString()} ${logText(line)}`;
 
-/** Returns a function that logs to standard error, with a journal priority or a timestamp. */
-export function daemonLog(): (line: string) => void {
+/**
+ * Returns a function that logs to standard error, with a journal priority or a timestamp. If that
+ * is an offline file, the first write waits for the staging, which this daemon may have to do.
+ */
+export function daemonLog({ isOffline = false } = {}): (line: string) => void {
   const isJournal = logsToJournal();
-  return new LogQueue((line) => {
+  const queue = new LogQueue((line) => {
     const text = printable(line);
     return isJournal ? `<${priorityOf(line)}>${text}` : timed(text);
-  }).add;
+  });
+  if (isOffline) queue.addSlowly("this log was offline, and has been staged");
+  return queue.add;
 }
 
 /** Returns the log of a mount in the foreground, whose lines have no timestamp. */

@@ -27,6 +27,7 @@ export class LogQueue {
   #bytes = 0;
   #dropped = 0;
   #isRetryDue = false;
+  #isHeld = false;
 
   /** `format` turns a line into what is written, without the newline. */
   constructor(private readonly format: (line: string) => string) {}
@@ -37,6 +38,15 @@ export class LogQueue {
     this.#flush();
   };
 
+  /** Writes a line in another thread, because it may take long. Later lines wait for it. */
+  addSlowly(line: string): void {
+    this.#isHeld = true;
+    void Promise.allSettled([Deno.stderr.write(bytesOfText(`${this.format(line)}\n`))]).then(() => {
+      this.#isHeld = false;
+      this.#flush();
+    });
+  }
+
   #push(line: string): void {
     const bytes = bytesOfText(`${this.format(line)}\n`);
     this.#waiting.push(bytes);
@@ -44,6 +54,7 @@ export class LogQueue {
   }
 
   #flush(): void {
+    if (this.#isHeld) return;
     while (this.#waiting.length > 0 && isStderrReady()) {
       const [first] = this.#waiting, written = writeSome(first);
       this.#bytes -= written;
