@@ -39,7 +39,7 @@ import { Display, type Mode, takeBack } from "./fsck/display.ts";
 import { type DevicePair, devicesOf } from "./fsck/fstab.ts";
 import { REPAIRED } from "./fsck/interrupt_state.ts";
 import { Interrupt } from "./fsck/interrupt.ts";
-import { KeepOut, refuseOthersRepair } from "./fsck/keep_out.ts";
+import { KeepOut } from "./fsck/keep_out.ts";
 import { RepairUndo, UNDO_FILES } from "./fsck/undo_file.ts";
 import { liveRecords, recordAt } from "../fs/live/mount_records.ts";
 import { controlDir, serverState } from "./mount/control_tree.ts";
@@ -312,12 +312,13 @@ function checkUnmounted(
     // Read the super block and the quorum blocks first, so that any later change to them, by a
     // mount that starts meanwhile, is detected.
     const fixed = new FixedArea(meta);
-    if (write && !o.force) refuseOthersRepair(data);
+    const keepOut = new KeepOut(meta, data, fixed, show, interrupt);
+    if (write && !o.force) keepOut.refuseOthersRepair();
     if (undoApply !== undefined) {
       if (!await mayUse(meta, o, show, "restores it")) return EXIT_FAILED;
       await passReservationsOfUnused(meta, data);
       interrupt.undoing();
-      return undo(undoApply, meta, data, fixed, o, show);
+      return undo(undoApply, meta, data, fixed, keepOut, o, show);
     }
     const wrong = o.force || o.trustData ? null : reasonAgainstPair(meta, data);
     if (wrong !== null) throw new FsError(EINVAL, wrong);
@@ -330,8 +331,8 @@ function checkUnmounted(
       o,
       (help) =>
         o.mode === "report"
-          ? check(meta, data, fixed, o, show, help)
-          : repair(meta, data, fixed, o, show, help, interrupt),
+          ? check(meta, data, fixed, keepOut, o, show, help)
+          : repair(meta, data, fixed, keepOut, o, show, help, interrupt),
     );
   });
 }
@@ -382,6 +383,7 @@ function check(
   meta: BlockDevice,
   data: BlockDevice,
   fixed: FixedArea,
+  keepOut: KeepOut,
   o: FsckOptions,
   show: Display,
   help: Help,
@@ -393,7 +395,8 @@ function check(
   // Verify, as a repair does before a write, that nobody has changed the super block or the quorum
   // blocks during the check. --force skips this.
   if (!o.force) fixed.beforeWrite(true);
-  const status = isSound(report) ? 0 : EXIT_PROBLEMS_LEFT;
+  const isMarked = keepOut.reportMark();
+  const status = isSound(report) && !isMarked ? 0 : EXIT_PROBLEMS_LEFT;
   show.end(meta.name, { report, modified: false, stopped: null, undo: null, status });
   return status;
 }
@@ -494,18 +497,20 @@ function repair(
   meta: BlockDevice,
   data: BlockDevice,
   fixed: FixedArea,
+  keepOut: KeepOut,
   o: FsckOptions,
   show: Display,
   help: Help,
   interrupt: Interrupt,
 ): number {
   using saved = new RepairUndo(meta, data, o.undo ?? o.mode !== "safe");
-  const keepOut = new KeepOut(meta, data, fixed, show);
   const noted = [meta, data].map((dev) => new NotedWrites(dev, keepOut.beforeWrite));
   const undoable = (index: 0 | 1): Device => saved.wrap(noted[index], index);
   const modified = () => noted.some((dev) => dev.written);
   const recheck = new Recheck(meta, data);
+  const failure = () => modified() ? "halfway" : "settled";
   try {
+    keepOut.takeOver();
     const { after: report, commits, lossy, stopped, failed } = repairVolume(
       undoable(0),
       undoable(1),
@@ -528,26 +533,26 @@ function repair(
       },
     );
     if (!failed) updateRecord(recheck, show, () => recheck.tellDevice(undoable(1), report));
-    const repaired = commits > 0 || modified() ? REPAIRED : 0;
-    const left = isSound(report) ? 0 : EXIT_PROBLEMS_LEFT;
-    const status = repaired | (failed ? EXIT_FAILED : left);
     const { file, path: undo } = saved;
     if (file !== null && file.pagesLost > 0) {
       show.remark(`${file.path} lacks ${file.pagesLost} pages that could not be read`);
     }
     file?.end();
+    const isMarked = keepOut.end(failed ? failure() : isSound(report) ? "whole" : "settled");
+    const repaired = commits > 0 || modified() ? REPAIRED : 0;
+    const left = isSound(report) && !isMarked ? 0 : EXIT_PROBLEMS_LEFT;
+    const status = repaired | (failed ? EXIT_FAILED : left);
     const losing = lossy && commits > 0;
     show.end(meta.name, { report, modified: modified(), lossy: losing, stopped, undo, status });
     return status;
   } catch (e) {
     if (!(e instanceof FsError)) throw e;
+    keepOut.end(failure());
     show.failure(
       e.message + (modified() ? "; the repair was interrupted, a second run continues it" : ""),
       saved.path === null ? [] : [takeBack(saved.path)],
     );
     return EXIT_FAILED | (modified() ? REPAIRED : 0);
-  } finally {
-    keepOut.end();
   }
 }
 
@@ -556,20 +561,20 @@ function undo(
   meta: BlockDevice,
   data: BlockDevice,
   fixed: FixedArea,
+  keepOut: KeepOut,
   o: FsckOptions,
   show: Display,
 ): number {
-  const keepOut = new KeepOut(meta, data, fixed, show);
   const [toMeta, toData] = [meta, data].map((dev) => new NotedWrites(dev, keepOut.beforeWrite));
   const { restored, unfinished } = applyUndo(path, toMeta, toData, o.force, fixed, UNDO_FILES);
   // After a failure the mark stays, because a volume that is half restored must not be mounted.
-  keepOut.end();
+  const isMarked = keepOut.end(restored > 0 ? "whole" : "settled");
   show.line(
     `${meta.name}: ${formatSize(restored)} were restored` +
       (unfinished ? "; that repair had been interrupted, or the end of the undo file is lost" : ""),
     { record: "undone", volume: meta.name, bytes: restored, unfinished },
   );
-  return 0;
+  return isMarked ? EXIT_PROBLEMS_LEFT : 0;
 }
 
 function explain(code: string | true): void {

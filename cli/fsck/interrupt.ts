@@ -6,10 +6,10 @@
  */
 
 import { isUnderNohup } from "../terminal/nohup.ts";
-import { ROUNDS, UNDOING, type Watch } from "./interrupt_state.ts";
+import { MARKED, ROUNDS, UNDOING, type Watch } from "./interrupt_state.ts";
 
 export class Interrupt {
-  readonly #shared = new Int32Array(new SharedArrayBuffer(4));
+  readonly #shared = new Int32Array(new SharedArrayBuffer(8));
   #worker: Worker | null = null;
 
   /** Starts the thread that handles signals. It is active from when this resolves until `close`. */
@@ -41,6 +41,11 @@ export class Interrupt {
    */
   undoing(): void {
     Atomics.store(this.#shared, ROUNDS, UNDOING);
+  }
+
+  /** Records whether an interruption would leave the mark that keeps mounts out (keep_out.ts). */
+  marked(isMarked: boolean): void {
+    Atomics.store(this.#shared, MARKED, Number(isMarked));
   }
 
   close(): void {

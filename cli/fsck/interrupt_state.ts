@@ -8,6 +8,8 @@ export const CANCELLED = 32;
 export const ROUNDS = 0;
 /** The value of the `ROUNDS` word during --undo-apply. */
 export const UNDOING = -1;
+/** Index of the shared word that is 1 while the repair's mark keeps mounts out. */
+export const MARKED = 1;
 
 export interface Watch {
   readonly shared: Int32Array<SharedArrayBuffer>;

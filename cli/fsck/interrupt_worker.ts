@@ -4,7 +4,7 @@
  */
 
 import { libc } from "../../fs/sys/libc.ts";
-import { CANCELLED, REPAIRED, ROUNDS, UNDOING, type Watch } from "./interrupt_state.ts";
+import { CANCELLED, MARKED, REPAIRED, ROUNDS, UNDOING, type Watch } from "./interrupt_state.ts";
 
 const STDOUT = 1;
 const STDERR = 2;
@@ -25,12 +25,16 @@ const scope = self as unknown as {
 scope.onmessage = ({ data: { shared, json, nohup } }) => {
   const end = (signal: string) => {
     const rounds = Atomics.load(shared, ROUNDS);
+    const refused = Atomics.load(shared, MARKED) === 1
+      ? "; mounts are refused until you run it again"
+      : null;
     const message = `interrupted by ${signal}: ` +
       (rounds === UNDOING
         ? "the volume may be only partly restored: apply the same undo file again before anything else"
         : rounds === 0
-        ? "nothing was repaired"
-        : `${rounds} ${rounds === 1 ? "round" : "rounds"} of repair had finished, run it again`);
+        ? `nothing was repaired${refused ?? ""}`
+        : `${rounds} ${rounds === 1 ? "round" : "rounds"} of repair had finished` +
+          (refused ?? ", run it again"));
     if (json) say(STDOUT, JSON.stringify({ record: "error", message }));
     else say(STDERR, `${Deno.stderr.isTerminal() ? "\r\x1b[K" : ""}fsck: ${message}`);
     libc._exit(CANCELLED | (rounds !== 0 ? REPAIRED : 0));

@@ -24,7 +24,11 @@ import { realPath } from "../../fs/sys/paths.ts";
 import { formatAddr, hasAddress, udpSocket } from "../../fs/sys/sockets.ts";
 import { checkFreeSpace, openVolume, readSuperBlock, type Volume } from "../../fs/volume/open.ts";
 import { checkRoots } from "../../fs/volume/preflight.ts";
-import { readRepairMark, removeRepairMark } from "../../fs/volume/repair_mark.ts";
+import {
+  explainRepairMark,
+  readRepairMark,
+  removeRepairMark,
+} from "../../fs/volume/repair_mark.ts";
 import type { HostRecords } from "../../fs/sys/host_record.ts";
 import { mountName } from "../../format/mount_name.ts";
 import { presentSlots, previousLeaders, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
@@ -83,26 +87,39 @@ export function checkNotLed(guarded: Guarded, options: MountOptions, records: Ho
 }
 
 /**
- * Throws EBUSY if fsck is changing the volume, or was interrupted while it did. `assume_fenced`
- * removes the mark instead, so that a volume which fsck cannot finish can still be salvaged.
+ * Throws EBUSY if fsck is changing the volume, or has not finished. `assume_fenced` passes a mark of
+ * this host, so that a volume which fsck cannot finish can still be salvaged: that fsck has ended,
+ * since we hold the devices. Returns whether there is such a mark.
  */
-export function checkNotRepaired({ data, volume }: Guarded, options: MountOptions): void {
+export function checkNotRepaired({ data, volume }: Guarded, options: MountOptions): boolean {
   const mark = readRepairMark(data);
-  if (mark?.fsid !== volume.fsid) return;
-  if (!options.assumeFenced) {
-    throw new FsError(
-      EBUSY,
-      `${data.name}: fsck on ${
-        printable(mark.host)
-      } is repairing this volume: wait for it; if it ` +
-        "was interrupted, run it again, or mount the volume as it is with -o assume_fenced",
-    );
-  }
-  const device = openDevice(data.name, { write: true });
+  if (mark?.fsid !== volume.fsid) return false;
+  if (options.assumeFenced && mark.host === Deno.hostname()) return true;
+  throw new FsError(EBUSY, `${data.name}: ${explainRepairMark(mark)}`);
+}
+
+/**
+ * Removes the mark that `checkNotRepaired` passes. Call it after all checks, so that a refused mount
+ * leaves the mark. It reads the mark again, because another host's fsck may have come meanwhile.
+ */
+export function passUnfinishedRepair(
+  guarded: Guarded,
+  options: MountOptions,
+  log: (line: string) => void,
+): void {
+  if (!checkNotRepaired(guarded, options)) return;
+  log("scoutfs: assume_fenced: mounting in spite of an unfinished repair: run fsck afterwards");
   try {
-    removeRepairMark(device);
-  } finally {
-    device.close();
+    const device = openDevice(guarded.data.name, { write: true });
+    try {
+      removeRepairMark(device);
+    } finally {
+      device.close();
+    }
+  } catch (e) {
+    // Files must be salvageable from a data device that takes no more writes.
+    if (!(e instanceof FsError)) throw e;
+    log(`scoutfs: other mounts are still refused: ${e.message}`);
   }
 }
 

@@ -23,6 +23,7 @@ import {
   findOwnSlot,
   hasOneSlot,
   openGuarded,
+  passUnfinishedRepair,
 } from "./guard.ts";
 import { keyFilePath } from "./key_file.ts";
 import { namedLine } from "./log.ts";
@@ -84,6 +85,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
       checkCanBind(slots[options.quorumSlotNr]!);
       if (hasOneSlot(guarded, options)) checkNotLed(guarded, options, records);
     }
+    passUnfinishedRepair(guarded, options, events.log);
     if (exposed !== null) events.log(`scoutfs: ${exposed}`);
     await new RunningMount({ ...params, keys, rid, registration }, guarded, records, events).run();
   } finally {

@@ -14,12 +14,14 @@ import {
   decodeRepairMark,
   encodeRepairMark,
   REPAIR_MARK_OFFSET,
+  type RepairMark,
 } from "../../format/repair_mark.ts";
+import { printable } from "../../format/text.ts";
 import type { Device } from "../io/device.ts";
 import { DeviceError, FsError } from "../io/errors.ts";
 import { readSuperBlock } from "./open.ts";
 
-export function readRepairMark(data: Device): ReturnType<typeof decodeRepairMark> {
+export function readRepairMark(data: Device): RepairMark | null {
   const block = data.allocBuffer(SM_SIZE);
   try {
     data.read(block, REPAIR_MARK_OFFSET);
@@ -30,24 +32,35 @@ export function readRepairMark(data: Device): ReturnType<typeof decodeRepairMark
   return decodeRepairMark(block);
 }
 
+/** Says why the mark is there, and how the administrator of this host gets past it. */
+export function explainRepairMark({ host }: RepairMark): string {
+  const fsck = `fsck on ${printable(host)}`;
+  return host === Deno.hostname()
+    ? `${fsck} has not finished repairing this volume: run it again until no problem is left, or ` +
+      "mount the volume as it is with -o assume_fenced, to salvage files"
+    : `${fsck} is repairing this volume: wait for it; if it has ended, run it again there; if ` +
+      "that host is off, run `scoutfs fsck -p --force` here";
+}
+
 /**
- * Sets the mark durably. Returns false while a super block is unusable, so that nothing can mount
+ * Sets the mark durably. Returns null while a super block is unusable, so that nothing can mount
  * the volume anyway. Throws DeviceError if the write fails.
  */
-export function setRepairMark(meta: Device, data: Device, host: string): boolean {
+export function setRepairMark(meta: Device, data: Device, host: string): RepairMark | null {
   let fsid: bigint;
   try {
     fsid = readSuperBlock(meta).hdr.fsid;
-    if (readSuperBlock(data).hdr.fsid !== fsid) return false;
+    if (readSuperBlock(data).hdr.fsid !== fsid) return null;
   } catch (e) {
-    if (e instanceof FsError) return false;
+    if (e instanceof FsError) return null;
     throw e;
   }
   const block = data.allocBuffer(SM_SIZE);
-  encodeRepairMark(block, fsid, host);
+  const mark = { fsid, run: crypto.getRandomValues(new BigUint64Array(1))[0], host };
+  encodeRepairMark(block, mark);
   data.write(block, REPAIR_MARK_OFFSET);
   data.flush();
-  return true;
+  return mark;
 }
 
 /** Removes the mark if there is one, whoever has set it. Throws DeviceError. */

@@ -12,6 +12,7 @@ import { SuperBlock } from "../../../format/super.ts";
 import type { Device } from "../../io/device.ts";
 import { FsError } from "../../io/errors.ts";
 import { writeKeyCopy } from "../key_record.ts";
+import { removeRepairMark } from "../repair_mark.ts";
 import { DumpError, type DumpReader, SMALL_DATA } from "./dump_file.ts";
 
 export interface RestoreTargets {
@@ -41,7 +42,11 @@ export function restoreVolume(
   mustHold(to.meta, metaBytes);
   if (to.data !== undefined) mustHold(to.data, dataBytes);
   wipe(to.meta);
-  if (to.data !== undefined) wipe(to.data);
+  if (to.data !== undefined) {
+    wipe(to.data);
+    // The restored volume has the fsid of the one whose repair may have been given up.
+    removeRepairMark(to.data);
+  }
 
   let metaSuper: Uint8Array | undefined, dataSuper: Uint8Array | undefined;
   const large = to.meta.allocBuffer(LG_SIZE);

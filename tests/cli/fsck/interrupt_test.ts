@@ -90,6 +90,20 @@ for (const json of [false, true]) {
   });
 }
 
+Deno.test("interrupt: a repair that keeps mounts out asks to be run again, even in its first round", async () => {
+  const body = `
+    interrupt.marked(true);
+    Deno.writeTextFileSync(Deno.args[0] + "/marked", "");
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);`;
+  await watched(false, body, async (child, dir) => {
+    await made(`${dir}/marked`, child);
+    child.kill("SIGTERM");
+    const { code, stderr } = await child.output();
+    assert.equal(code, 32);
+    assert.match(text(stderr), /mounts are refused until you run it again/);
+  });
+});
+
 Deno.test("interrupt: under nohup the end of the terminal ends nothing", async () => {
   const body = `
     const wait = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);

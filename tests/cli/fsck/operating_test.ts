@@ -3,6 +3,9 @@
 import assert from "node:assert/strict";
 import { bytesEqual } from "../../../format/bytes.ts";
 import { QUORUM_BLKNO, SM_SIZE } from "../../../format/constants.ts";
+import { openDevice } from "../../../fs/sys/device.ts";
+import { readRepairMark, setRepairMark } from "../../../fs/volume/repair_mark.ts";
+import { checksumOf } from "../../helpers/images.ts";
 import { ended, MAIN, type Run, start, text, withGenerated } from "./program.ts";
 import { testUnless, whyNoLoops } from "../../helpers/needs.ts";
 
@@ -77,6 +80,29 @@ Deno.test("operating: a volume that another host changes while it is checked", a
     assert.equal(code, 8);
     assert.match(out, /"error".*the block of quorum slot 0 was changed by something else/);
     assert.doesNotMatch(out, /"summary"/);
+  });
+});
+
+/** The host whose mark the data device has. */
+function markedBy(data: string): string | undefined {
+  const device = openDevice(data, { write: false });
+  try {
+    return readRepairMark(device)?.host;
+  } finally {
+    device.close();
+  }
+}
+
+Deno.test("operating: a repair yields to one that another host has begun meanwhile", async () => {
+  await withVolume(FEW_INODES, async (meta, data) => {
+    const before = checksumOf(meta);
+    const { code, out } = await inTheMiddle(["-y", "-v", "--json", meta, data], () => {
+      const [m, d] = [openDevice(meta, { write: false }), openDevice(data, { write: true })];
+      setRepairMark(m, d, "other");
+      for (const device of [m, d]) device.close();
+    });
+    assert.deepEqual([code, markedBy(data), checksumOf(meta)], [8, "other", before]);
+    assert.match(out, /"error".*fsck on other/);
   });
 });
 
@@ -190,11 +216,13 @@ Deno.test("operating: a repair that is cut short says what takes it back", async
       Deno.writeFileSync(meta, before);
     }
     assert.equal(code, 9, err);
+    assert.equal(markedBy(data), Deno.hostname());
     assert.match(
       err,
       /the repair was interrupted, a second run continues it\n {2}to undo this repair: .*\/undo /,
     );
     assert.equal((await ended(start("--undo-apply", undo, meta, data))).code, 0);
     assert.ok(bytesEqual(Deno.readFileSync(meta), before), "all bytes are back");
+    assert.equal(markedBy(data), undefined);
   });
 });

@@ -25,6 +25,7 @@ import { VolumeReader } from "../../../../fs/volume/reader.ts";
 import { SystemRandom } from "../../../../fs/sys/clock.ts";
 import { openDevice } from "../../../../fs/sys/device.ts";
 import { openVolume } from "../../../../fs/volume/open.ts";
+import { readRepairMark, setRepairMark } from "../../../../fs/volume/repair_mark.ts";
 import { goldenImages, type GoldenName, goldenTest } from "../../../helpers/golden.ts";
 import { byPath, walkTree } from "../../../helpers/golden_library.ts";
 import type { ManifestFile } from "../../../helpers/manifest.ts";
@@ -253,6 +254,17 @@ goldenTest(
       restoreVolume(reader(file), { meta: old });
       assert.throws(() => restoreVolume(reader(file.subarray(0, file.length - 5)), { meta: old }));
       assert.throws(() => openVolume(old, data), /no ScoutFS super block/);
+    }),
+);
+
+goldenTest(
+  "dump: a restore of both devices removes the mark of an unfinished repair",
+  () =>
+    withGolden("fresh-v2", (meta, data) => {
+      const { file } = dump(meta, { data }), to = restore(file);
+      assert.ok(setRepairMark(to.meta, to.data, "host"));
+      restoreVolume(reader(file), to);
+      assert.equal(readRepairMark(to.data), null);
     }),
 );
 
