@@ -161,7 +161,11 @@ async function requirePrivateTransport({ config, volume }: HostEnv): Promise<voi
     if (protocol !== "http:" || LOOPBACK.test(hostname) || await home?.get(`target.${name}`)) {
       continue;
     }
-    const advice = "use https://, set `encrypt`, or accept that with --plain";
+    // A volume without an archive may be the replacement of a lost one, which needs no `init`.
+    const advice = "use https://, set `encrypt`, or accept that with --plain" +
+      (await home?.get("id")
+        ? ""
+        : ". To recover a lost volume, run `scoutfs archive restore --all`");
     throw invalidValue(`target ${name}: all files would cross the network unencrypted: ${advice}`);
   }
 }

@@ -44,8 +44,10 @@ export function isArchived(mountpoint: string): boolean {
 
 /** What `setup --archive` will do. */
 export interface ArchivePlan {
-  /** The arguments of `scoutfs archive init`. There are none if the configuration exists. */
+  /** The arguments of `scoutfs archive init`. */
   readonly initArgs: readonly string[];
+  /** Whether `init` is to write the configuration. */
+  readonly isNew: boolean;
   /** The key to make, unless it exists or is not wanted. */
   readonly files: readonly { name: string; text: string; mode: number }[];
   readonly warnings: readonly string[];
@@ -77,12 +79,13 @@ export function planArchive(
   const warnings = !isBucket && isOnSystemDisk(place)
     ? [`${place} is on this host's system disk, and released files are lost with that disk`]
     : [];
-  // If the configuration already names this target, `init` needs no arguments. It must still run,
-  // because the volume may have been created anew since the configuration was written.
+  const choices = isBucket && plain ? ["--plain"] : [];
+  // If the configuration already names this target, `init` needs only the choices. It must still
+  // run, because the volume may have been created anew since the configuration was written.
   const known = isArchived(mountpoint) ? targetAt(place) : undefined;
   if (known !== undefined) {
     if (known.encrypt === undefined ? !encrypt : !plain) {
-      return { initArgs: [], files: [], warnings };
+      return { initArgs: choices, isNew: false, files: [], warnings };
     }
     const state = encrypt ? "plain" : "encrypted";
     throw invalidValue(
@@ -104,11 +107,11 @@ export function planArchive(
         "to let the bucket's provider read all files",
     );
   }
-  const initArgs = ["--mount", mountpoint, isBucket ? "--s3" : "--directory", place];
-  if (isBucket && plain) initArgs.push("--plain");
-  if (!encrypt) return { initArgs, files: [], warnings };
+  const initArgs = ["--mount", mountpoint, isBucket ? "--s3" : "--directory", place, ...choices];
+  if (!encrypt) return { initArgs, isNew: true, files: [], warnings };
   return {
     initArgs: [...initArgs, "--encrypt", KEY],
+    isNew: true,
     files: exists(KEY) ? [] : [newKey()],
     warnings,
   };

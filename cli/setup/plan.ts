@@ -112,7 +112,7 @@ export function planOf(args: Arguments): Plan {
   const hasMajority =
     others.filter(mayRun).length + 1 >= votesNeeded(Math.max(1, cluster.slots.length));
   const archive = args.archive === undefined ? null : planArchive(args.archive, mountpoint, args);
-  if (archive !== null && archive.initArgs.length > 0 && !hasMajority) {
+  if (archive?.isNew && !hasMajority) {
     throw invalidValue(
       "--archive needs the mounted volume: first set up a majority of the members",
     );

@@ -49,8 +49,10 @@ adminTest(
   String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
   fails 64 'needs --encrypt .* or --plain' archive init --mount $MNT --s3 https://127.0.0.1:1/b
   fails 64 'exclude each other' archive init --mount $MNT --s3 https://127.0.0.1:1/b --plain --encrypt k
-  test ! -e $TOML; configure nas; archive init
+  test ! -e $TOML; configure nas; cp $TOML near
   echo 'target.far = { s3 = "http://s3.invalid/b", credentials_command = "echo a:b" }' >>$TOML
+  refused 'unencrypted.*--plain.*restore --all' archive init --dry-run
+  scoutfs archive init -c near
   refused 'target far: .* unencrypted' archive init --dry-run
   archive init --dry-run --plain
   sed -i 's,s3.invalid,127.0.0.1:1,' $TOML; archive init --dry-run

@@ -131,6 +131,9 @@ const BUCKET = String.raw`
   refused 'need --archive' --encrypt
   unchanged setup -n --archive $url --plain; grep "init .* --s3 $url --plain$" said
   unchanged setup -n --archive $url --encrypt; grep "init .* --encrypt $key$" said
+  printf 'mount = "%s"\ntarget.main.s3 = "%s"\n' $PWD/vol $url >/etc/scoutfs/archive.toml
+  unchanged setup -n --archive $url --plain; grep "archive init --plain$" said
+  unchanged setup -n --archive $url; grep "archive init$" said; rm /etc/scoutfs/archive.toml
   # The unit counts as started, so setup makes the key, and then init finds no volume.
   tool systemctl 'case $* in *LoadState*) echo loaded;; *ActiveState*) [ -e did ] && echo active || echo inactive;;
     *NRestarts*) echo 0;; is-enabled*) false;; list-jobs*) ;; *) echo "$*" >>did;; esac'
