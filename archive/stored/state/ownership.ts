@@ -340,9 +340,9 @@ function absence(absent: readonly Target[], replaced: readonly Target[]): Target
 
 /**
  * Creates the volume's archive and labels its targets. It can be repeated, for example to add a
- * target, or to use a drained one again. `replace` names the targets that were lost. If another target also lacks its label and
- * its copies, the named targets are still replaced, and then the call throws. `format` is the
- * format for a new archive.
+ * target. `replace` names the targets that were lost, or were drained and are to be used again. If
+ * another target also lacks its label and its copies, the named targets are still replaced, and
+ * then the call throws. `format` is the format for a new archive.
  */
 export async function initArchive(
   env: ArchiveEnv,
@@ -365,8 +365,13 @@ export async function initArchive(
       // The target may not exist yet. `prepare` creates it below.
       if (!isTargetFailure(e, "missing") && !isTargetFailure(e, "unavailable")) throw e;
     });
-    if (found?.label) requireDistinct(labelled, target, found.label.target);
-    else if (replace.includes(target.name)) empty.push(target);
+    if (found?.label) {
+      const { name } = target, id = found.label.target;
+      requireDistinct(labelled, target, id);
+      if (targetsInUse(env.policy).includes(name) && !replace.includes(name)) {
+        await new StoreFence(archive, name, id).requireOpen();
+      }
+    } else if (replace.includes(target.name)) empty.push(target);
     else if (await hadCopies(archive, target)) absent.push(target);
   }
   // Never advise replacing a target that has not answered, since its copies may all be there.
@@ -393,9 +398,7 @@ export async function initArchive(
     const id = found.label?.target ?? await claim(archive, target, found);
     requireDistinct(names, target, id);
     await home.set(`target.${target.name}`, id);
-    if (targetsInUse(env.policy).includes(target.name)) {
-      await new StoreFence(archive, target.name, id).takeDown();
-    }
+    if (replace.includes(target.name)) await new StoreFence(archive, target.name, id).takeDown();
   }
   await env.volume.sync();
   if (absent.length > 0) throw refusal();

@@ -8,8 +8,9 @@
  *   then checks for locks. So either the store is refused, or the drain knows of the store.
  * - Locks may not be visible on all nodes. So the storing process checks the fence again after its
  *   store, and a drain lists the target after raising the fence.
- * - Only a command takes the fence down: `init`, or a drain onto the target. A configuration that
- *   uses the target proves nothing, since its host may have been switched off during the drain.
+ * - Only a command takes the fence down, by naming the target: `init --replace`, or a drain onto
+ *   it. A configuration that uses the target proves nothing, since its host may have been switched
+ *   off during the drain.
  */
 
 import { newId } from "../../base/env.ts";
@@ -36,7 +37,7 @@ const offsetOf = (text: string): number => parseInt(sha256Of(bytesOfText(text)).
 export class DrainedError extends TargetError {
   constructor(name: string) {
     const advice =
-      "take it out of the configuration, or run `scoutfs archive init` to use it again";
+      `take it out of the configuration, or run \`scoutfs archive init --replace ${name}\` to use it again`;
     super(name, "unavailable", `it was drained: ${advice}`);
   }
 }

@@ -145,7 +145,7 @@ allClear("the target can be taken out", declare, {
   },
   undone: {
     async "the target is used again during the last look"(y) {
-      const use = before(/^a: list catalog/, async () => initArchive(await outdated(y)));
+      const use = before(/^a: list catalog/, async () => initArchive(await outdated(y), ["a"]));
       let isRaised = false;
       const step: Step = async (what) => {
         isRaised ||= RAISING.test(what);
@@ -155,7 +155,7 @@ allClear("the target can be taken out", declare, {
     },
     async "it comes back into the rules, and is drained once more"(y) {
       assert.equal(await answer(y), CLEAR);
-      const between = await initArchive(await outdated(y));
+      const between = await initArchive(await outdated(y), ["a"]);
       await copyNew(y, between);
       assert.ok(y.has(y.packOf("z")));
       assert.equal(await answer(y), CLEAR);
@@ -215,6 +215,7 @@ allClear("the target can be taken out", declare, {
       await initArchive(y.env());
       const had = y.keys("");
       y.use("a", "b");
+      await assert.rejects(initArchive(y.env()), /target a: it was drained.* init --replace a`/);
       y.put("z", textOf("z"));
       for (let runs = 0; runs < 4; runs++, y.now += 3_600_000) await runOnce(await y.open());
       assert.deepEqual([y.keys(""), y.places.b.packs().length], [had, 2]);

@@ -200,7 +200,7 @@ Deno.test("a target that was drained, and is back before a keeper has looked, ge
     await drain(await rig.archive(), { target: "b" });
   });
   assert.equal(rig.places.b.packs().length, 0);
-  await initArchive(rig.env());
+  await initArchive(rig.env(), ["b"]);
   await requireCaughtUp(rig);
 });
 

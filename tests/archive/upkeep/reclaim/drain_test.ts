@@ -63,7 +63,7 @@ Deno.test("a drained target that is used again gets a whole catalog, without a w
   const [y] = await begin();
   await drained(y);
   y.use("a");
-  await initArchive(y.env());
+  await initArchive(y.env(), ["a"]);
   y.log.length = 0;
   await y.pack("z");
   assert.deepEqual(y.log.filter((line) => /anew|^warning/.test(line)), [
@@ -76,7 +76,7 @@ Deno.test("verify misses no point on a drained target that is used again", async
   const [y] = await begin();
   await drained(y);
   y.use("a", "b");
-  await initArchive(y.env());
+  await initArchive(y.env(), ["a"]);
   for (const check of [inspectCatalog, repairCatalog]) {
     assert.deepEqual(await check(await y.open(), "a"), { wasWhole: false, loss: null });
   }
