@@ -299,7 +299,7 @@ export class Destinations {
       return await unlessStalled(target, async () => {
         const fence = new StoreFence(this.archive, name, id);
         await using _storing = await fence.beginStoring();
-        await noteKeys(this.archive, target, id);
+        await noteKeys(this.archive, target);
         const written = await write(target, id);
         await fence.requireOpen();
         return written;

@@ -10,6 +10,7 @@ import type { ArchiveEnv } from "../../base/env.ts";
 import { isTargetFailure, rethrowIfFatal } from "../../base/errors.ts";
 import type { Target } from "../../base/target.ts";
 import type { Archive } from "../state/home.ts";
+import { noteKeys } from "../state/used_keys.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { noteShortLocks } from "../state/short_locks.ts";
 import { type PointHead, segmentKey } from "../catalog/documents.ts";
@@ -59,7 +60,7 @@ export const lacking = ({ live }: PointList, ids: readonly string[]): string[] =
  * thrown after the other points have been copied.
  */
 export async function copyPoints(
-  env: ArchiveEnv,
+  archive: Archive,
   from: PointList,
   points: ListedPoint[],
   to: PointList,
@@ -84,7 +85,8 @@ export async function copyPoints(
     const isThere = isMerged || all.some(({ id }) => id === head.previous?.id);
     const id = isThere && (last ?? to.base?.head)?.id;
     const previous = id ? { nr: 0, id } : head.previous;
-    await copyPoint(env, from, { ...head, previous }, to).catch((e) => {
+    await noteKeys(archive, to.target);
+    await copyPoint(archive, from, { ...head, previous }, to).catch((e) => {
       if (!isLost(e)) throw e;
       loss ??= e;
       left.add(head.id);
@@ -183,6 +185,7 @@ async function copyLost(archive: Archive, from: PointList, to: PointList, tips: 
   const { target } = to, base = standIn(from, to);
   const id = await requireOwned(archive, target.name);
   if (base !== undefined) {
+    await noteKeys(archive, target);
     await merge(archive, from, base, standInSlot(to, base), target);
     to = await readPointList(target, archive.id);
   }

@@ -159,7 +159,6 @@ class PointWriter {
     await this.#eachTarget(async (name) => {
       const id = (await home.get(`target.${name}`))!;
       storing.use(await new StoreFence(this.archive, name, id).beginStoring());
-      await noteKeys(this.archive, this.archive.targets.get(name)!, id);
     });
     await this.#findBaseline();
     const suspects = await home.get("catalog.suspects") ?? [];
@@ -408,7 +407,10 @@ class PointWriter {
     };
     const head = { ...owner, id: this.#id, ...fields, targets, ...segments };
     await home.set("catalog.serial", fields.serial);
-    await this.#eachTarget((name) => this.#chains.get(name)!.append(head, fence));
+    await this.#eachTarget(async (name) => {
+      await noteKeys(this.archive, this.archive.targets.get(name)!);
+      await this.#chains.get(name)!.append(head, fence);
+    });
     if (policy.catalog.targets.every((name) => this.#names.has(name))) {
       await home.set("catalog.failed", [...recorder.failures.keys()]);
     }

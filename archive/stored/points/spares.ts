@@ -9,6 +9,7 @@
 import { rethrowIfFatal } from "../../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
+import { noteKeys } from "../state/used_keys.ts";
 import type { Target } from "../../base/target.ts";
 import {
   nullIfLost,
@@ -39,6 +40,7 @@ async function storeSpare(archive: Archive, target: Target, segment: Segment, by
   const prefix = sparesPrefix(segment), taken = await Array.fromAsync(target.list(prefix));
   let nr = 1;
   while (taken.includes(`${prefix}${nr}.zst`)) nr++;
+  await noteKeys(archive, target);
   await storeVerified(target, `${prefix}${nr}.zst`, bytes);
   archive.monitor.log(`copied ${segment.key} to ${target.name}: it was damaged or missing`);
 }

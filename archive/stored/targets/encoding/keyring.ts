@@ -134,7 +134,9 @@ export class Keyring {
   #identityAmong(what: string, recipients: readonly string[]): AgeIdentity {
     const identity = this.identities.find(({ publicKey }) => recipients.includes(publicKey));
     if (identity !== undefined) return identity;
-    const lacking = `${this.settings.encrypt} has no such key: add it to that file`;
+    const lacking = `${this.settings.encrypt} has no such key: add it to that file. ` +
+      "If it is lost for good, stage the files that have no other copy, point the target to an " +
+      `empty place, and run \`scoutfs archive init --replace ${this.target}\``;
     throw this.#refusal(`${what} is encrypted for ${recipients.join(" and ")}; ${lacking}`);
   }
 

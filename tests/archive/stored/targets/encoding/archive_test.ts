@@ -201,6 +201,60 @@ Deno.test("a key that is missing from the file stops releasing, and shows in the
   }
 });
 
+Deno.test("a key that has encrypted nothing can be discarded", async () => {
+  const settings = { a: { encrypt: KEY.file } }, y = await begin(settings);
+  await y.pack("x");
+  await y.run();
+  const had = y.everything();
+  settings.a.encrypt = joined(OTHER, KEY);
+  y.now += DAY_MS;
+  await y.run();
+  assert.deepEqual(y.everything(), had);
+  settings.a.encrypt = KEY.file;
+  assert.equal((await archiveStatus(await y.open())).targets[0].problem, null);
+  await y.pack("y");
+  assert.deepEqual(await y.textsAt(), textsOf("x", "y"));
+});
+
+Deno.test("a key that has encrypted only a restore point, or only a merge, is missed", async () => {
+  for (const merges of [false, true]) {
+    const settings = { a: { encrypt: KEY.file } }, y = await begin(settings);
+    await y.pack("x");
+    await y.pack("y");
+    y.remove("x");
+    if (merges) await y.until(({ merge }) => merge.length > 0);
+    settings.a.encrypt = joined(OTHER, KEY);
+    await (merges ? y.reclaim() : y.run());
+    const { home } = await y.open(), noted = await home.get(`keys.${await home.get("target.a")}`);
+    assert.deepEqual(noted, [[KEY.publicKey], [OTHER.publicKey]]);
+  }
+});
+
+Deno.test("the cure that is named for a lost key saves all that the other keys open", async () => {
+  for (const hasPoint of [false, true]) {
+    const settings = { a: { encrypt: KEY.file } }, rig = await rigWith(settings);
+    const problem = async () => (await archiveStatus(await rig.archive())).targets[0].problem;
+    const old = rig.file("old");
+    await rig.once();
+    await rig.release();
+    settings.a.encrypt = joined(OTHER, KEY);
+    const recent = rig.file("recent");
+    await (hasPoint ? rig.once() : rig.copy());
+    settings.a.encrypt = KEY.file;
+    assert.match(`${await problem()}`, /If it is lost for good, stage .* init --replace a`$/);
+    assert.equal(old.isOffline(), true);
+    await rig.stage();
+    rig.places.a.objects.clear();
+    await initArchive(rig.env(), ["a"]);
+    await rig.once();
+    await rig.release();
+    assert.deepEqual([old.isOffline(), recent.isOffline(), await problem()], [true, true, null]);
+    await rig.stage();
+    old.reads();
+    recent.reads();
+  }
+});
+
 Deno.test("a cut or swapped pack releases nothing, and is repaired from another target", async () => {
   for (const how of ["cut", "swapped"]) {
     const rig = await rigWith({ a: BOTH, b: {} }), { objects } = rig.places.a, files = [];
