@@ -97,7 +97,7 @@ function agentCommands(c: Command, perform: Perform): void {
     )
     .option(
       "--replace <target>",
-      "this target is lost: label its empty replacement, to be refilled; may be repeated",
+      "this target is lost or was drained: take the empty place, to be refilled; may be repeated",
       repeated,
     )
     .option("--format <number>", "of a new archive: 1 or 2 for older agents (default: 3)")
@@ -385,6 +385,7 @@ function reclaimCommands(c: Command, perform: Perform): void {
   )
     .option("--audit", "read the whole catalog and list all packs, even with nothing to do")
     .option("--trust-clock", "go on although the clock has jumped: it is right")
+    .option("--shorten-keep", "go on although catalog.keep was shortened: that is intended")
     .option(
       "--give-up-points",
       "drop restore points that cannot be read or repaired, and those that depend on them",

@@ -15,6 +15,7 @@ import type { DryRun, Report } from "./report.ts";
 
 interface ReclaimOptions extends DryRun {
   readonly trustClock?: boolean;
+  readonly shortenKeep?: boolean;
   readonly audit?: boolean;
   readonly giveUpPoints?: boolean;
   readonly giveUpDropped?: boolean;
@@ -68,14 +69,14 @@ async function giveUp(report: Report, archive: Archive, dryRun = false): Promise
 
 export async function reclaimAll(report: Report, options: ReclaimOptions) {
   await using env = await envOf(report);
-  const { dryRun, trustClock: trustsClock, audit: audits } = options,
+  const { dryRun, trustClock: trustsClock, shortenKeep: shortensKeep, audit: audits } = options,
     archive = await openArchive(env);
   if (options.giveUpDropped && await giveUpDropped(report, archive, dryRun) && dryRun) return;
   // If there are restore points to give up, a dry run stops here, because reclaiming cannot be
   // planned until they are really given up.
   if (options.giveUpPoints && await giveUp(report, archive, dryRun) && dryRun) return;
   report.showProgress();
-  const done = await reclaim(archive, { dryRun, trustsClock, audits }, (plan) => {
+  const done = await reclaim(archive, { dryRun, trustsClock, shortensKeep, audits }, (plan) => {
     report.result({ kind: "plan", ...plan }, ...planLines(plan, dryRun ? "would" : "will"));
   });
   if (done === null) return;

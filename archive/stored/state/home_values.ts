@@ -114,7 +114,7 @@ export interface HomeValues {
    */
   "pins.cursor": Position | null;
 
-  /** The `catalog.keep` below which the keeper does not reclaim (reclaim/shortened_keep.ts). */
+  /** The `catalog.keep` below which nothing is reclaimed unasked (reclaim/shortened_keep.ts). */
   "reclaim.keep": number;
   /** When the keeper last reclaimed. */
   "reclaim.at": number;

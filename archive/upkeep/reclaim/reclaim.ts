@@ -52,6 +52,7 @@ import type { Term } from "../../stored/state/term.ts";
 import { noteDropped } from "../../transfer/restore/dropped.ts";
 import { requireNoneDropped } from "../../stored/state/dropped.ts";
 import { isRestoreDue } from "../../stored/state/unread.ts";
+import { noteKeys } from "../../stored/state/used_keys.ts";
 import { unlessJustFailed } from "../verify/failed_passes.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
 import {
@@ -83,6 +84,8 @@ export interface ReclaimOptions {
   readonly dryRun?: boolean | undefined;
   /** True if the administrator has confirmed that the clock is right. */
   readonly trustsClock?: boolean | undefined;
+  /** True if the administrator has confirmed a shorter `catalog.keep` (shortened_keep.ts). */
+  readonly shortensKeep?: boolean | undefined;
   /**
    * True to read the whole catalog and list all targets, even if the index suggests nothing to do.
    */
@@ -131,8 +134,10 @@ export async function reclaim(
   using live = new LiveSet(archive), inventory = new PackInventory(agent);
   const pass = new ReclaimPass(agent, inventory, live, options), { clock, home } = archive;
   const { dryRun = false, audits = false } = options, at = clock.now();
+  const shortened = options.shortensKeep ? null : await shortenedKeep(archive);
+  if (shortened !== null) throw new FsError(EINVAL, shortened);
   await pass.requireReady();
-  if (!dryRun && options.term === undefined) await acceptKeep(archive);
+  if (!dryRun) await acceptKeep(archive);
   if (!audits && !await needsWholePass(archive, dryRun)) {
     announce(nothing());
     return dryRun ? null : nothing();
@@ -167,10 +172,11 @@ const revived = (stored: readonly StoredProblem[] = []): Problem[] =>
  */
 export async function reclaimIfDue(archive: Archive, term?: Term): Promise<Problem[]> {
   const { home, policy: { reclaim: { everyMs } } } = archive;
-  // Note the period even while reclaiming is off, since one edit may turn it on and shorten `keep`.
   const shortened = await shortenedKeep(archive);
+  // Note the period even while reclaiming is off, since one edit may turn it on and shorten `keep`.
+  if (shortened === null) await acceptKeep(archive);
   if (everyMs === null) return [];
-  if (shortened !== null) return [shortened];
+  if (shortened !== null) return [problem("catalog.keep", "catalog", shortened)];
   const standing = async () => revived((await home.get("reclaim.audit"))?.problems);
   await passIfDue(archive, everyMs, { term, audits: (await standing()).length > 0 });
   return await standing();
@@ -441,6 +447,7 @@ class ReclaimPass {
     const id = await requireOwned(this.agent, pointList.target.name);
     try {
       if (base !== null) {
+        await noteKeys(this.agent, pointList.target);
         await merge(this.agent, pointList, cut!, base);
         await noteShortLocks(this.agent, pointList.target, id);
       }

@@ -1,12 +1,11 @@
 /**
- * Keeps the keeper from dropping history because `catalog.keep` was shortened by mistake, as by
- * `90m` for months. A reload applies the setting within seconds, and a merge cannot be undone.
+ * Keeps reclaiming from dropping history because `catalog.keep` was shortened by mistake, as by
+ * `90m` for months. The keeper or a cron job applies the setting unwatched, and a merge cannot be
+ * undone.
  *
- * Invariant: the keeper only raises the period that the volume has noted. Only the command `reclaim`
- * lowers it.
+ * Invariant: only `reclaim --shorten-keep` lowers the period that the volume has noted.
  */
 
-import { type Problem, problem } from "../../base/job_result.ts";
 import { timeText } from "../../base/policy/times.ts";
 import type { Archive } from "../../stored/state/home.ts";
 
@@ -17,11 +16,11 @@ export async function acceptKeep({ home, policy: { catalog } }: Archive): Promis
   }
 }
 
-/** Returns a problem if `catalog.keep` is shorter than the noted period, and otherwise notes it. */
-export async function shortenedKeep(archive: Archive): Promise<Problem | null> {
+/** Returns the refusal if `catalog.keep` is shorter than the noted period, and otherwise null. */
+export async function shortenedKeep(archive: Archive): Promise<string | null> {
   const { home, policy: { catalog: { keepMs } }, clock, zone } = archive;
-  if (keepMs >= (await home.get("reclaim.keep") ?? 0)) return await acceptKeep(archive), null;
-  const text = "catalog.keep was shortened, so nothing is reclaimed: to give up the restore " +
-    `points before ${timeText(clock.now() - keepMs, zone)}, run \`scoutfs archive reclaim\` once`;
-  return problem("catalog.keep", "catalog", text);
+  if (keepMs >= (await home.get("reclaim.keep") ?? 0)) return null;
+  const cut = timeText(clock.now() - keepMs, zone);
+  return "catalog.keep was shortened, so nothing is reclaimed: set it back, or to give up the " +
+    `restore points before ${cut}, run \`scoutfs archive reclaim --shorten-keep\` once`;
 }

@@ -49,7 +49,7 @@ async function assertReclaims(site: GoldenSite, facts: Facts): Promise<void> {
   await site.archive("run", "--once");
   for (const _ of [1, 2]) {
     await sleep(1100);
-    await site.archive("reclaim", "--trust-clock");
+    await site.archive("reclaim", "--trust-clock", "--shorten-keep");
   }
   await assertContents(site, facts, []);
 }

@@ -25,7 +25,7 @@ async function assertVersions(site: GoldenSite, facts: Facts, path: string): Pro
 
 /** Marks what is unused, and deletes it after the grace. Returns how many packs went. */
 async function reclaim(site: GoldenSite): Promise<number> {
-  await site.archive("reclaim", "--trust-clock");
+  await site.archive("reclaim", "--trust-clock", "--shorten-keep");
   await sleep(1100);
   const lines = (await site.archive("reclaim")).objects<{ kind: string; remove: unknown[] }>();
   return lines.find(({ kind }) => kind === "done")!.remove.length;

@@ -44,7 +44,7 @@ Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog,
   });
 });
 
-Deno.test("after catalog.keep was shortened, the keeper waits for a `reclaim` by hand", async () => {
+Deno.test("after catalog.keep was shortened, neither keeper nor command reclaims unasked", async () => {
   const y = await Yard.begin(), term = await takeTerm(await y.open());
   const nextDay = async () => {
     y.now += DAY_MS;
@@ -57,13 +57,20 @@ Deno.test("after catalog.keep was shortened, the keeper waits for a `reclaim` by
   await y.pack("y");
   const { catalog, reclaim } = y.policy, shorter = { ...catalog, keepMs: 90 * 60_000 };
   y.set({ catalog: shorter, reclaim: { ...reclaim, everyMs: DAY_MS } });
-  await y.plan();
-  for (const _ of [1, 2]) assert.match(await nextDay(), /catalog.keep was shortened/);
+  await y.reclaim({ dryRun: true, shortensKeep: true });
+  const refusal = /catalog.keep was shortened.* reclaim --shorten-keep/;
+  for (const _ of [1, 2]) {
+    await y.assertRefused(refusal);
+    await assert.rejects(y.plan(), refusal);
+    assert.match(await nextDay(), refusal);
+  }
   assert.deepEqual(await y.textsAt(hadX), textsOf("x"));
   y.set({ catalog });
   assert.equal(await nextDay(), "");
   y.set({ catalog: shorter });
-  assert.equal((await y.reclaim()).merge.length, 1);
+  await y.assertRefused(refusal);
+  assert.equal((await y.reclaim({ shortensKeep: true })).merge.length, 1);
+  await y.reclaim();
   assert.equal(await nextDay(), "");
 });
 

@@ -52,7 +52,7 @@ Deno.test("a segment that no target has is bad until it expires", async () => {
   assert.deepEqual([await verified(y), await verified(y)], ["bad,bad", "bad,bad"]);
   y.now += 2000;
   y.set({ catalog: { ...catalog, keepMs: 1000 } });
-  await y.reclaim();
+  await y.reclaim({ shortensKeep: true });
   y.set({ catalog });
   assert.equal(await verified(y), "good,good");
   assert.deepEqual(Object.keys(await y.textsAt()).sort(), ["moved", "y"]);
