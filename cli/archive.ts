@@ -91,6 +91,7 @@ function agentCommands(c: Command, perform: Perform): void {
     )
     .option("--encrypt <file>", "with --mount: encrypt the copies with this key of age-keygen")
     .option("--plain", "accept a new bucket without encryption; needed with --s3, and for http://")
+    .option("--system-disk", "accept a new directory on the system disk as a file's only copy")
     .option(
       "--spool <path>",
       "with --mount: a local directory for work in progress (default: /var/spool/scoutfs)",

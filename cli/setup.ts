@@ -33,6 +33,7 @@ export const command: CommandSpec = {
       .option("--archive <TARGET>", "archive to this directory, or to https://HOST/BUCKET")
       .option("--encrypt", "with --archive: encrypt, by /etc/scoutfs/archive.key; made if missing")
       .option("--plain", "with --archive: do not encrypt; a bucket needs this or --encrypt")
+      .option("--system-disk", "with --archive: accept a directory on the system disk")
       .option("-a, --address <ADDRESS[:PORT]>", "with several hosts: this host's IPv4 address")
       .option("--fence <WAY>", "with several hosts: scsi, ipmi, pdu, aws, or a command's full path")
       .option("--fence-args <ARGS>", "the command's arguments (default for ours: --restart)")
@@ -64,6 +65,9 @@ export const command: CommandSpec = {
         }
         if ((options.encrypt || options.plain) && options.archive === undefined) {
           throw new UsageError("--encrypt and --plain need --archive");
+        }
+        if (options.systemDisk && options.archive === undefined) {
+          throw new UsageError("--system-disk needs --archive");
         }
         const plan = planOf({ ...options, meta, data, mountpoint, fence });
         const findings = await withPlannedFiles(

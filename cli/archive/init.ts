@@ -15,10 +15,17 @@ import { FsError } from "../../fs/io/errors.ts";
 import { exists, removeFile } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
+import { placeOf } from "../../archive/host/places.ts";
 import { uidOf } from "../../archive/host/users.ts";
 import { requirePrivateCredentials } from "./credentials.ts";
 import type { DryRun, Report } from "./report.ts";
-import { lostAtReboot, overlapAmong, whyHiddenLater } from "./target_place.ts";
+import {
+  deviceAt,
+  lostAtReboot,
+  overlapAmong,
+  whyHiddenLater,
+  whyLostWithHost,
+} from "./target_place.ts";
 
 interface InitOptions extends DryRun {
   readonly mount?: string;
@@ -26,6 +33,7 @@ interface InitOptions extends DryRun {
   readonly s3?: string;
   readonly encrypt?: string;
   readonly plain?: boolean;
+  readonly systemDisk?: boolean;
   readonly spool?: string;
   readonly replace?: readonly string[];
   readonly format?: string;
@@ -122,14 +130,16 @@ async function initialize(
   return archive.id;
 }
 
-async function requireUsableDirectories({ targets, mount }: Config): Promise<void> {
-  const directories = new Map<string, string>();
-  for (const [name, t] of targets) if ("directory" in t) directories.set(name, t.directory);
+const directoriesOf = ({ targets }: Config): Map<string, string> =>
+  new Map([...targets].flatMap(([name, t]) => "directory" in t ? [[name, t.directory]] : []));
+
+async function requireUsableDirectories(config: Config): Promise<void> {
+  const directories = directoriesOf(config);
   for (const [name, directory] of directories) {
     const why = whyHiddenLater(directory);
     if (why !== null) throw invalidValue(`target ${name}: ${why}`);
   }
-  const fleeting = await lostAtReboot(directories, mount);
+  const fleeting = await lostAtReboot(directories, config.mount);
   if (fleeting !== null) {
     const why =
       "lies in memory, and would be lost at the next reboot: choose a directory on a disk";
@@ -139,6 +149,21 @@ async function requireUsableDirectories({ targets, mount }: Config): Promise<voi
   if (overlap === null) return;
   const { inner, outer } = overlap;
   throw invalidValue(`target ${inner}: ${directories.get(inner)} lies in target ${outer}`);
+}
+
+/** Throws if a rule would put all copies of its files on the system disk. */
+async function requireCopyElsewhere(config: Config): Promise<void> {
+  const directories = directoriesOf(config);
+  for (const { copies } of config.policy.rules) {
+    // A directory that does not answer is on some server, and must not be looked at again.
+    const found = await Promise.all(
+      copies.flatMap((name) => directories.get(name) ?? []).map(placeOf),
+    );
+    const places = found.flatMap((place) => place?.real ?? []);
+    if (places.length < copies.length) continue;
+    const why = whyLostWithHost(places, deviceAt(config.mount));
+    if (why !== null) throw invalidValue(`target ${copies.join(" and ")}: ${why}`);
+  }
 }
 
 /** Locked packs alone bring no file's name back after an intruder has deleted the restore points. */
@@ -202,6 +227,7 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
   }
   await using env = await openEnv(config, report.monitor);
   if (!options.plain) await requirePrivateTransport(env);
+  if (!options.systemDisk) await requireCopyElsewhere(config);
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
   if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));
   const isNew = text !== null && writeNew(path, text);

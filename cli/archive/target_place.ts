@@ -1,6 +1,7 @@
 /**
  * Checks where a new directory target would lie, for `archive init` and `setup --archive`. The
- * target must outlive the host's next reboot, because it holds the only copies of released files.
+ * target must outlive the host's next reboot and its system disk, because it holds the only copies
+ * of released files.
  */
 
 import { basename, dirname, relative, resolve } from "node:path";
@@ -49,16 +50,23 @@ const mountWith = (real: string): MountEntry | undefined =>
 
 const filesystemOf = (directory: string) => mountWith(resolved(directory));
 
+const isRamDisk = (device: string): boolean =>
+  device.startsWith("/") && exists(device) && RAM_DISK.test(realPath(device));
+
+/** Returns the image file that `device` is, or that backs it as a loop device, or null. */
+function imageOf(device: string): string | null {
+  if (!device.startsWith("/") || !exists(device)) return null;
+  const real = realPath(device), backing = `/sys/block/${basename(real)}/loop/backing_file`;
+  const image = exists(backing) ? textOfBytes(Deno.readFileSync(backing)).slice(0, -1) : real;
+  return exists(image) && Deno.statSync(runtimePath(image)).isFile ? image : null;
+}
+
 /** Whether a mounted filesystem, or the devices and files that hold it, end up in memory. */
 function isKeptInMemory(mount: MountEntry | undefined): boolean {
   if (mount === undefined) return false;
-  if (IN_MEMORY.includes(mount.type)) return true;
-  if (!mount.source.startsWith("/") || !exists(mount.source)) return false;
-  const source = realPath(mount.source),
-    backing = `/sys/block/${basename(source)}/loop/backing_file`;
-  if (RAM_DISK.test(source)) return true;
-  const image = exists(backing) ? textOfBytes(Deno.readFileSync(backing)).slice(0, -1) : source;
-  if (!exists(image) || !Deno.statSync(runtimePath(image)).isFile) return false;
+  if (IN_MEMORY.includes(mount.type) || isRamDisk(mount.source)) return true;
+  const image = imageOf(mount.source);
+  if (image === null) return false;
   const below = mountWith(image);
   // An image can lie under the very mount point of its own filesystem.
   return below?.device !== mount.device && isKeptInMemory(below);
@@ -76,8 +84,27 @@ export async function lostAtReboot(directories: Map<string, string>, mountpoint:
   return name === undefined || isInMemory(mountpoint) ? null : name;
 }
 
-export const isOnSystemDisk = (directory: string): boolean =>
-  filesystemOf(directory)?.target === "/";
+/** Whether a volume's data device lies in memory, or in an image file on the system disk. */
+function isTrial(device: string): boolean {
+  const image = imageOf(device), below = image === null ? undefined : mountWith(image);
+  if (below === undefined) return isRamDisk(device);
+  return below.device === mountWith("/")?.device || isKeptInMemory(below);
+}
+
+/**
+ * Returns why these directories, given by their real paths, must not hold all copies of a file
+ * unasked, or null. A file server that is not mounted also looks like the system disk. Directories
+ * that all have labels are accepted, because the site is using them.
+ */
+export function whyLostWithHost(places: readonly string[], dataDevice: string): string | null {
+  if (!places.every((real) => mountWith(real)?.target === "/")) return null;
+  if (places.every((real) => exists(`${real}/labels`)) || isTrial(dataDevice)) return null;
+  return "released files would have their only copy on this host's system disk: mount the " +
+    "filesystem that belongs there, choose another place, or accept that with --system-disk";
+}
+
+/** Returns the source of the mount at `mountpoint`, which for a volume is its data device. */
+export const deviceAt = (mountpoint: string): string => filesystemOf(mountpoint)?.source ?? "";
 
 /**
  * Returns the names of two targets of which one lies in the other, or null. Unlike `parseConfig`,

@@ -15,12 +15,13 @@ import { selfArgs } from "../../fs/sys/self.ts";
 import { requirePrivateCredentials } from "../archive/credentials.ts";
 import {
   isInMemory,
-  isOnSystemDisk,
   liesIn,
   resolved,
   whyHiddenLater,
+  whyLostWithHost,
 } from "../archive/target_place.ts";
 import { invalidValue } from "../terminal/command.ts";
+import { devicePath } from "../terminal/device_tags.ts";
 import { CONFIG_DIR, textOf } from "./definitions.ts";
 
 const CONFIG = `${CONFIG_DIR}/archive.toml`, CREDENTIALS = `${CONFIG_DIR}/s3.key`;
@@ -50,23 +51,23 @@ export interface ArchivePlan {
   readonly isNew: boolean;
   /** The key to make, unless it exists or is not wanted. */
   readonly files: readonly { name: string; text: string; mode: number }[];
-  readonly warnings: readonly string[];
 }
 
 /**
- * The administrator's choice. A bucket has no default: plain packs show all files to its provider,
+ * The administrator's choices. A bucket has no default: plain packs show all files to its provider,
  * and a lost key loses them all.
  */
-export interface Encryption {
+export interface ArchiveChoices {
   readonly encrypt?: boolean;
   readonly plain?: boolean;
+  readonly systemDisk?: boolean;
 }
 
 /** Checks a target, which is a directory or the URL of a bucket. Throws FsError. */
 export function planArchive(
   target: string,
-  mountpoint: string,
-  { encrypt, plain }: Encryption,
+  { mountpoint, data }: { mountpoint: string; data: string },
+  { encrypt, plain, systemDisk }: ArchiveChoices,
 ): ArchivePlan {
   const isBucket = /^https?:\/\//.test(target), place = isBucket ? target : resolve(target);
   if (!isBucket && !/^\.{0,2}\//.test(target)) {
@@ -76,16 +77,13 @@ export function planArchive(
   }
   const unfit = isBucket ? null : whyUnfit(place, mountpoint);
   if (unfit !== null) throw invalidValue(`--archive ${target}: ${unfit}`);
-  const warnings = !isBucket && isOnSystemDisk(place)
-    ? [`${place} is on this host's system disk, and released files are lost with that disk`]
-    : [];
-  const choices = isBucket && plain ? ["--plain"] : [];
+  const choices = [...isBucket && plain ? ["--plain"] : [], ...systemDisk ? ["--system-disk"] : []];
   // If the configuration already names this target, `init` needs only the choices. It must still
   // run, because the volume may have been created anew since the configuration was written.
   const known = isArchived(mountpoint) ? targetAt(place) : undefined;
   if (known !== undefined) {
     if (known.encrypt === undefined ? !encrypt : !plain) {
-      return { initArgs: choices, isNew: false, files: [], warnings };
+      return { initArgs: choices, isNew: false, files: [] };
     }
     const state = encrypt ? "plain" : "encrypted";
     throw invalidValue(
@@ -95,6 +93,8 @@ export function planArchive(
   if (exists(CONFIG)) {
     throw invalidValue(`${CONFIG} is for another volume or target: edit it, and omit --archive`);
   }
+  const risk = isBucket || systemDisk ? null : whyLostWithHost([resolved(place)], devicePath(data));
+  if (risk !== null) throw invalidValue(`--archive ${target}: ${risk}`);
   if (isBucket && !exists(CREDENTIALS)) {
     throw invalidValue(
       `${CREDENTIALS} is missing: write the bucket's ID:SECRET into it, with mode 600`,
@@ -108,12 +108,11 @@ export function planArchive(
     );
   }
   const initArgs = ["--mount", mountpoint, isBucket ? "--s3" : "--directory", place, ...choices];
-  if (!encrypt) return { initArgs, isNew: true, files: [], warnings };
+  if (!encrypt) return { initArgs, isNew: true, files: [] };
   return {
     initArgs: [...initArgs, "--encrypt", KEY],
     isNew: true,
     files: exists(KEY) ? [] : [newKey()],
-    warnings,
   };
 }
 

@@ -18,7 +18,7 @@ import { CHANGE_SLOT, checkCanBind } from "../mount/guard.ts";
 import { checkNotCovered } from "../mount/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { devicePath } from "../terminal/device_tags.ts";
-import { type Encryption, planArchive } from "./archive.ts";
+import { type ArchiveChoices, planArchive } from "./archive.ts";
 import {
   type Cluster,
   clusterOn,
@@ -37,7 +37,7 @@ const KEY_FILE = "cluster.key";
 const KEY_OPTION = `cluster_key=${CONFIG_DIR}/${KEY_FILE}`;
 const SINGLE_HOST = "the volume is for one host; `scoutfs change-quorum-config` lets others join";
 
-export interface Arguments extends Encryption {
+export interface Arguments extends ArchiveChoices {
   readonly meta: string;
   readonly data: string;
   readonly mountpoint: string;
@@ -111,13 +111,13 @@ export function planOf(args: Arguments): Plan {
     .filter((file) => mustWrite(file, args.force === true));
   const hasMajority =
     others.filter(mayRun).length + 1 >= votesNeeded(Math.max(1, cluster.slots.length));
-  const archive = args.archive === undefined ? null : planArchive(args.archive, mountpoint, args);
+  const archive = args.archive === undefined ? null : planArchive(args.archive, volume, args);
   if (archive?.isNew && !hasMajority) {
     throw invalidValue(
       "--archive needs the mounted volume: first set up a majority of the members",
     );
   }
-  const warnings = [...isSingleHost ? unusedOnSingleHost(args) : [], ...archive?.warnings ?? []];
+  const warnings = isSingleHost ? unusedOnSingleHost(args) : [];
   files.push(...archive?.files ?? []);
   return { volume, files, hasMajority, archiveInit: archive?.initArgs ?? null, warnings };
 }

@@ -75,3 +75,19 @@ adminTest(
   cp --sparse=always $META $DATA ram; META=$PWD/ram/$(basename $META) DATA=$PWD/ram/$(basename $DATA)
   up; archive init; down`,
 );
+
+adminTest(
+  "init refuses a new only copy on the system disk, for a volume that lies elsewhere",
+  String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
+  configure nas; archive init --dry-run; down
+  [ "$(df --output=target . | tail -1)" = / ] || exit 0
+  # The overlay stands for another disk.
+  mkdir lower upper work disk; mount -t overlay disk -o lowerdir=lower,upperdir=upper,workdir=work disk
+  cp --sparse=always $META $DATA disk; META=$PWD/disk/$(basename $META) DATA=$PWD/disk/$(basename $DATA)
+  up; refused 'target nas: .*system disk.*--system-disk' archive init; test ! -e nas
+  configure nas second; refused 'system disk' archive init --dry-run
+  configure nas disk/far; sed -i 's,target.disk/,target.,' $TOML; archive init --dry-run
+  printf '%s\n' '[[rule]]' 'path = "*.idx"' 'copies = ["nas"]' '[[rule]]' 'copies = ["far"]' >>$TOML
+  refused 'target nas: .*system disk' archive init --dry-run
+  configure nas; archive init --system-disk; archive init; down`,
+);

@@ -105,7 +105,13 @@ const SINGLE = String.raw`
   refused 'at /srv/nas, but it is not mounted' meta data vol --archive /srv/nas/archive
   unchanged scoutfs archive init --mount vol --directory /srv/nas/archive; grep 'not mounted: mount it' said
   unchanged setup -n meta data vol --archive /srv/a; grep 'would run .* init .* --directory /srv/a' said
-  [ "$(df --output=target /srv | tail -1)" != / ] || grep 'warning: /srv/a is on .* system disk' said
+  if [ "$(df --output=target /srv | tail -1)" = / ]; then
+    # The overlay stands for a disk that is neither the system's nor in memory.
+    cp --sparse=always meta data /etc; apart="/etc/meta /etc/data vol --archive /srv/a"
+    refused '/srv/a: .*system disk.*--system-disk' $apart
+    unchanged setup -n $apart --system-disk; grep 'init .* --directory /srv/a --system-disk$' said
+  fi
+  refused 'needs --archive' meta data vol --system-disk
   for words in "" "--fence none" "-a 127.0.0.1 --fence none" "-a 127.0.0.1 --fence /bin/false" "-a 10.9.0.1 --fence /bin/false"; do
     rm -rf did /etc/scoutfs; setup meta data vol $words >said || grep 'vol is not mounted' said
     grep -x OPTIONS=quorum_slot_nr=0 /etc/scoutfs/vol.conf; [ $(ls /etc/scoutfs) = vol.conf ]
