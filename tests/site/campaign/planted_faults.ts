@@ -75,10 +75,10 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
     steps: ["reclaimAndGoBack"],
   },
   "release-accepts-one-copy": {
-    file: "archive/transfer/space/release.ts",
-    right: "check.obstacleTo(file, dryRun",
-    wrong: "check.obstacleTo({ ...file, rule: file.rule && " +
-      "{ ...file.rule, copies: file.rule.copies.slice(0, 1) } }, dryRun",
+    file: "archive/transfer/space/obstacle.ts",
+    right: "const { info, rule, stamp } = file,",
+    wrong: "file = { ...file, rule: file.rule && " +
+      "{ ...file.rule, copies: file.rule.copies.slice(0, 1) } }; const { info, rule, stamp } = file,",
     symptom: /was released with one copy/,
     steps: ["loseBucket"],
   },
