@@ -6,7 +6,7 @@
  */
 
 import type { Config } from "../../archive/base/policy/config.ts";
-import { openEnv } from "../../archive/host/env.ts";
+import { openEnv, readConfig } from "../../archive/host/env.ts";
 import { uncopied } from "../../archive/service/status/status.ts";
 import { askForCommits } from "../../archive/stored/state/barrier.ts";
 import { type Archive, Home, isInHome } from "../../archive/stored/state/home.ts";
@@ -16,7 +16,10 @@ import { FOREVER } from "../../archive/stored/state/queues.ts";
 import type { ExportedPoint } from "../../archive/transfer/export/export.ts";
 import type { ArchiveEnv } from "../../archive/base/env.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
+import { ENOTCONN } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { mountAt } from "../../fs/sys/mount_table.ts";
+import { realPath } from "../../fs/sys/paths.ts";
 import type { Report } from "./report.ts";
 import { SILENT, unlessLate, unlessSilent } from "./silence.ts";
 
@@ -58,16 +61,24 @@ async function shortfallOf(env: ArchiveEnv, point: ExportedPoint): Promise<strin
   return (await uncopied(archive)).backlog.files > 0 ? "files that are not copied yet" : null;
 }
 
+/** `config` has no real uids in its rules, so the configuration is read again. */
 export async function checkVolume(report: Report, config: Config, point: ExportedPoint) {
   const giveUp = (): never => {
     report.problem(`${config.mount} does not answer, and may have newer files: ${AS_IT_IS}`);
     return Deno.exit();
   };
-  // A monitor of its own keeps the warnings about a host's agent out of an export.
+  const open = async () => {
+    // A monitor of its own keeps the warnings about a host's agent out of an export.
+    return await openEnv(readConfig(report.options.config), new Monitor(() => {}));
+  };
   const found = await unlessLate(
-    openEnv(config, new Monitor(() => {})).catch((e) =>
-      e instanceof FsError ? null : Promise.reject(e)
-    ),
+    open().catch((e: unknown) => {
+      if (!(e instanceof FsError)) throw e;
+      if (e.errno === ENOTCONN || mountAt(realPath(config.mount))?.type.endsWith("scoutfs")) {
+        report.problem(`cannot check ${config.mount} for newer files: ${e.message}; ${AS_IT_IS}`);
+      }
+      return null;
+    }),
   );
   if (found === null) return;
   await using env = found === SILENT ? giveUp() : found;

@@ -49,6 +49,10 @@ adminTest(
   is $(<second/dir/old) data; archive export --to part dir/old; archive export --to then --at now
   archive copy -r $MNT; archive run --once; archive export --to second; is $(<second/dir/new) data
   mv $MNT/dir/new $MNT/dir/renamed; fails 1 'newer than' archive export --tar all.tar $MNT
-  down; archive export --to third
+  cp $TOML known; printf '[[rule]]\nuser = "no-such-user"\n[[rule]]\n' >>$TOML
+  refused 'cannot check .*no-such-user.*--at now' archive export --to unknown; mv known $TOML
+  kill -9 $(server); eventually '! ls $MNT/dir'
+  refused 'cannot check .*--at now' archive export --to dead; umount -lc $MNT
+  archive export --to third; rm -f $SCOUTFS_RUNTIME_DIR/mounts/*.json; up; down
 `,
 );
