@@ -23,6 +23,7 @@ import {
 import { FOREVER, PINS } from "../../stored/state/queues.ts";
 import { stampForStaging } from "../../stored/state/stamp.ts";
 import { mib, spaceToHold } from "./limits.ts";
+import { writersRoom } from "../../transfer/space/watermarks.ts";
 
 const BATCH = 1024;
 
@@ -103,11 +104,12 @@ export async function requireRoomForPins(archive: Archive, inos: readonly number
         space += spaceToHold(info, stampForStaging(info));
         stages ||= info.offlineBlocks > 0;
       }
-      if (space <= total) continue;
+      const most = stages ? total - writersRoom(archive.policy.release.above, total) : total;
+      if (space <= most) continue;
       throw new FsError(
         ENOSPC,
         `the files do not fit: all pins together would need at least ${mib(space, Math.ceil)}, ` +
-          `and the data device has ${mib(total)}: pin fewer, or unpin others`,
+          `and the data device has ${mib(most)} for them: pin fewer, or unpin others`,
       );
     }
   };
