@@ -79,7 +79,8 @@ export async function openClient(path: string, config: string): Promise<ArchiveC
     },
     async wait(id, { signal } = {}) {
       for await (const _ of watch(requests, id, signal));
-      return (await readinessOf(patient(requests), id)).status;
+      const { status, shortfall } = await readinessOf(patient(requests), id);
+      return { ...status, shortfall };
     },
     cancel: (id) => requests.cancel(id),
     status: (paths, { signal } = {}) =>

@@ -80,10 +80,10 @@ export interface ArchiveClient extends AsyncDisposable {
   requests(): Promise<RequestStatus[]>;
   requestedFiles(id: string, options?: Abortable): AsyncIterable<RequestedFile>;
   /**
-   * Resolves when the request is over. Look at `asked`, `failed` and `state` to learn how it went.
-   * A file that has arrived, and is not online any more, counts as failed.
+   * Resolves when the request is over. `shortfall` says why a job cannot rely on its files, and is
+   * null if it can. A file that has arrived, and is not online any more, counts as failed.
    */
-  wait(id: string, options?: Abortable): Promise<RequestStatus>;
+  wait(id: string, options?: Abortable): Promise<RequestStatus & { shortfall: string | null }>;
   /** Ends the request, and lets its files be released again. */
   cancel(id: string): Promise<void>;
 

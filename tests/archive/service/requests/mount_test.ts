@@ -93,6 +93,8 @@ END
   has "$(DENO_DIR=$PWD/home as_user $run program/example.ts list)" '2 of 2 files are online'
   DENO_DIR=$PWD/home as_user $run program/calls.ts $MNT $TOML
   $run program/calls.ts $MNT $TOML
+  ln -s d $MNT/link; printf '%s\n' $MNT/d/a $MNT/link >linked
+  DENO_DIR=$PWD/home fails 1 '1 of 2 files have failed' as_user $run program/example.ts linked; rm $MNT/link
   # An agent could copy the new file before the program does.
   stop_agent; is "$($run program/new.ts $MNT $TOML | xargs)" 'done done'
   fails 1 'is not' is_online $MNT/new
