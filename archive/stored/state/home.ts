@@ -62,6 +62,7 @@ export class Home {
     }
     const ino = await ensure(volume, HOME, PRIVATE_DIRECTORY);
     await requirePrivate(volume, ino);
+    await requireNoOtherFiles(volume, ino);
     return new Home(volume, ino, await ensureRecordFile(volume, { parent: ino, name: STATE_NAME }));
   }
 
@@ -154,7 +155,25 @@ async function requirePrivate(volume: Volume, ino: number): Promise<void> {
   if (state !== null && (await describeOne(volume, state)).xattrs.has(`${PREFIX}id`)) {
     return await volume.setFields(ino, { owner: { uid: 0, gid: 0 }, mode: 0o700 });
   }
-  throw new FsError(EPERM, `${HOME_NAME} in the volume's root is not the archive's: rename it`);
+  throw notTheArchives();
+}
+
+const notTheArchives = (): FsError =>
+  new FsError(EPERM, `${HOME_NAME} in the volume's root is not the archive's: rename it`);
+
+/**
+ * Throws if the directory `ino` holds somebody's own files, which would never be copied or listed
+ * again. After a repair, the archive's directory can lack its state and still have its records.
+ */
+async function requireNoOtherFiles(volume: Volume, ino: number): Promise<void> {
+  for (const name of [STATE_NAME, "packs"]) {
+    if (await volume.lookup({ parent: ino, name }) !== null) return;
+  }
+  for await (const entries of volume.list(ino)) {
+    // Another process may be creating the archive at this moment.
+    if (entries.some(({ name }) => name === STATE_NAME)) return;
+    if (entries.length > 0) throw notTheArchives();
+  }
 }
 
 export async function openArchive(env: ArchiveEnv): Promise<Archive> {
