@@ -7,19 +7,19 @@ import { FsError } from "../fs/io/errors.ts";
 import type { LiveFile } from "../fs/live/file.ts";
 import { mountTable } from "../fs/sys/mount_table.ts";
 import { exists, realPath } from "../fs/sys/paths.ts";
-import { stampOfOpen } from "../archive/host/client/open_stamp.ts";
+import { lacksGoodCopy, stampOfOpen } from "../archive/host/client/open_stamp.ts";
 import { O_RDWR } from "../fs/sys/libc.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { liveFile } from "./terminal/live.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 
-/** Whether the volume of `path` has our archive. A bind mount does not show that itself. */
-function hasOurArchive(path: string): boolean {
+/** Returns the root of the volume of `path`, if it has our archive. A bind mount may hide it. */
+function archivedRootOf(path: string): string | undefined {
   const real = `${realPath(path)}/`, table = mountTable();
   const own = table.findLast(({ target }) => real.startsWith(target.replace(/\/?$/, "/")));
-  return table.some(({ device, root, target }) =>
+  return table.find(({ device, root, target }) =>
     device === own?.device && root === "/" && exists(`${target}/${HOME_NAME}`)
-  );
+  )?.target;
 }
 
 /**
@@ -27,13 +27,15 @@ function hasOurArchive(path: string): boolean {
  * another agent may keep the copies.
  */
 async function refuseUncopied(file: LiveFile, path: string, version: bigint): Promise<void> {
-  if (!hasOurArchive(path)) return;
+  const top = archivedRootOf(path);
+  if (top === undefined) return;
   const { dataVersion, dataSeq, onlineBlocks, offlineBlocks } = await file.statMore();
   // The mount itself refuses another version.
   if (dataVersion !== version || onlineBlocks === 0) return;
   const stamp = await stampOfOpen(file);
   // As in `trustedStamp`: with another data_seq, the version's number may have been reused.
-  if (stamp !== null && (stamp.dataSeq === dataSeq || offlineBlocks > 0)) return;
+  const isStamped = stamp !== null && (stamp.dataSeq === dataSeq || offlineBlocks > 0);
+  if (isStamped && !await lacksGoodCopy(top, stamp)) return;
   throw new FsError(
     EPERM,
     `${

@@ -91,3 +91,16 @@ adminTest(
   refused 'target nas: .*system disk' archive init --dry-run
   configure nas; archive init --system-disk; archive init; down`,
 );
+
+adminTest(
+  "init leaves somebody's own .archive alone, and release a file whose copy is known to be bad",
+  String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
+  configure nas; mkdir $MNT/.archive; echo mail >$MNT/.archive/mbox
+  refused "not the archive's: rename it" archive init
+  is "$(ls -A $MNT/.archive)" mbox; mv $MNT/.archive $MNT/mail; archive init
+  cp original $MNT/f; archive copy $MNT/f; rm -r nas; archive init --replace nas
+  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" $1; }
+  fails 1 'has no copy' raw $MNT/f; cmp original $MNT/f
+  archive copy $MNT/f; raw $MNT/f; archive stage $MNT/f; cmp original $MNT/f
+  down`,
+);
