@@ -1,6 +1,7 @@
 /** The configuration comes back from a target. */
 
 import { adminTest } from "../helpers/admin.ts";
+import { freePort } from "../helpers/ports.ts";
 
 adminTest(
   "recover-config gives back rules and times, and neither comments nor commands",
@@ -102,5 +103,18 @@ adminTest(
   raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" $1; }
   fails 1 'has no copy' raw $MNT/f; cmp original $MNT/f
   archive copy $MNT/f; raw $MNT/f; archive stage $MNT/f; cmp original $MNT/f
+  down`,
+);
+
+adminTest(
+  "a shorter catalog.keep is refused without a keeper, and on a recovered volume",
+  String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
+  configure nas; echo 'catalog.keep = "10y"' >>$TOML; archive init; archive run --once
+  configure nas; archive run --once
+  refused 'catalog.keep was shortened' archive reclaim
+  down; scoutfs mkfs -f -A -Q 0,127.0.0.1,${freePort()} $META $DATA; up
+  archive restore --all; archive adopt; archive run --once
+  refused 'catalog.keep was shortened' archive reclaim
+  archive reclaim --shorten-keep; archive reclaim
   down`,
 );

@@ -6,8 +6,10 @@
  * intruder could change a command on a target, and the recovered configuration would then run it.
  */
 
-import { stringify } from "smol-toml";
+import { parse, stringify, TomlError } from "smol-toml";
+import * as v from "valibot";
 import type { TomlDocument } from "./document.ts";
+import { CATALOG } from "./schema.ts";
 
 /**
  * The text that is stored in place of each command. An empty command is invalid, so a recovered
@@ -26,3 +28,17 @@ function withoutCommands(value: unknown): unknown {
 }
 
 export const portableText = ({ value }: TomlDocument): string => stringify(withoutCommands(value));
+
+/** Returns the `catalog.keep` of a stored configuration, or null if it cannot be understood. */
+export function keepMsIn(text: string): number | null {
+  try {
+    const { success, output } = v.safeParse(
+      CATALOG,
+      parse(text, { integersAsBigInt: "asNeeded" }).catalog,
+    );
+    return success ? output.keep : null;
+  } catch (e) {
+    if (e instanceof TomlError) return null;
+    throw e;
+  }
+}

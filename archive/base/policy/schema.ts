@@ -225,6 +225,15 @@ const RULE = table({
 
 export const DEFAULT_SPOOL = "/var/spool/scoutfs";
 
+export const CATALOG = v.optional(
+  table({
+    targets: v.optional(some(text)),
+    every: v.optional(interval, "15m"),
+    keep: v.optional(interval, "90d"),
+  }),
+  {},
+);
+
 export const FILE = table({
   mount: path,
   spool: v.optional(path, DEFAULT_SPOOL),
@@ -265,14 +274,7 @@ export const FILE = table({
     }),
     {},
   ),
-  catalog: v.optional(
-    table({
-      targets: v.optional(some(text)),
-      every: v.optional(interval, "15m"),
-      keep: v.optional(interval, "90d"),
-    }),
-    {},
-  ),
+  catalog: CATALOG,
   reclaim: v.optional(
     table({
       every: v.optional(v.pipe(

@@ -134,9 +134,9 @@ export async function reclaim(
   using live = new LiveSet(archive), inventory = new PackInventory(agent);
   const pass = new ReclaimPass(agent, inventory, live, options), { clock, home } = archive;
   const { dryRun = false, audits = false } = options, at = clock.now();
+  await pass.requireReady();
   const shortened = options.shortensKeep ? null : await shortenedKeep(archive);
   if (shortened !== null) throw new FsError(EINVAL, shortened);
-  await pass.requireReady();
   if (!dryRun) await acceptKeep(archive);
   if (!audits && !await needsWholePass(archive, dryRun)) {
     announce(nothing());
@@ -172,11 +172,12 @@ const revived = (stored: readonly StoredProblem[] = []): Problem[] =>
  */
 export async function reclaimIfDue(archive: Archive, term?: Term): Promise<Problem[]> {
   const { home, policy: { reclaim: { everyMs } } } = archive;
-  const shortened = await shortenedKeep(archive);
+  // A target that fails has an alert of its own, and a pass that is due meets the failure again.
+  const shortened = await shortenedKeep(archive).catch(rethrowIfFatal);
   // Note the period even while reclaiming is off, since one edit may turn it on and shorten `keep`.
   if (shortened === null) await acceptKeep(archive);
   if (everyMs === null) return [];
-  if (shortened !== null) return [problem("catalog.keep", "catalog", shortened)];
+  if (typeof shortened === "string") return [problem("catalog.keep", "catalog", shortened)];
   const standing = async () => revived((await home.get("reclaim.audit"))?.problems);
   await passIfDue(archive, everyMs, { term, audits: (await standing()).length > 0 });
   return await standing();
