@@ -21,7 +21,7 @@ import { printable } from "../format/text.ts";
 
 const VALUES_AT = 26;
 
-/** Returns one message for each reason why the volume cannot use this empty data device. */
+/** Returns the lines that say why the volume cannot use this empty data device. */
 function obstacles(usedBlocks: number, neededBlocks: number, data: BlockDevice | null): string[] {
   const found: string[] = [];
   if (usedBlocks !== 0) {
@@ -29,8 +29,8 @@ function obstacles(usedBlocks: number, neededBlocks: number, data: BlockDevice |
       `Data block allocator metadata shows ${
         blocksText(usedBlocks, SM_SIZE)
       } data blocks used by ` +
-        "files.  They must be removed, truncated, or released before a new empty data device\n" +
-        "can be used.",
+        "files.  They must be removed, truncated, or released before a new empty data device",
+      "can be used.",
     );
   }
   const blocks = Math.floor((data?.size ?? Infinity) / SM_SIZE);

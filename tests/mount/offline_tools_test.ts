@@ -105,6 +105,9 @@ async function emptyData(v: TestVolume): Promise<void> {
     used.out,
     /\nErrors were found that must be addressed before a new empty\ndata device/,
   );
+  for (const said of [used.out, (await prepare(v.meta, data)).err]) {
+    assert.match(said, /a new empty data device\ncan be used\.\n/);
+  }
   await v.mount();
   await v.sh("rm file && sync .");
   await v.umountAndWait();
