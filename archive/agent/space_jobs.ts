@@ -7,6 +7,7 @@ import { isTargetFailure } from "../base/errors.ts";
 import { problem } from "../base/job_result.ts";
 import { POLL, pollAfter, SHARE } from "../base/pauses.ts";
 import { freePreallocated } from "../transfer/space/preallocation.ts";
+import { joinNewTrees } from "../transfer/space/project_trees.ts";
 import { enforceQuotas } from "../transfer/space/quota_rules.ts";
 import { survey } from "../stored/copies/survey.ts";
 import { hasPins } from "../stored/state/pins.ts";
@@ -147,7 +148,10 @@ export const countingQuotas = (isStuck: (agent: Agent) => boolean): Job => ({
   name: "counting quotas",
   async run(agent) {
     const problems = await freeReserved(agent, { isDue: isStuck(agent) });
-    await enforceQuotas(agent);
+    for (let isDue = true; isDue;) {
+      const hasProjects = (await enforceQuotas(agent)).some(({ kind }) => kind === "project");
+      isDue = hasProjects && await joinNewTrees(agent);
+    }
     return { progress: "none", problems };
   },
   // Pause for a long time after a failure. Otherwise an index of the tree that does not fit on its

@@ -15,6 +15,8 @@ import type { TreeIndex } from "./tree_index.ts";
 
 const placeOf = ({ parent, isDir, name }: TreeEntry): string => `${parent} ${isDir} ${name}`;
 
+const projectOfDirectory = (entry?: TreeEntry): string => entry?.isDir ? entry.project : "0";
+
 export class TreeChanges {
   readonly #entries: Map<number, TreeEntry[]>;
   /**
@@ -51,6 +53,11 @@ export class TreeChanges {
       }
     }
     for (const one of entries) this.tree.entries.put(one);
+    const project = projectOfDirectory(entry);
+    if (project !== projectOfDirectory(before[0])) {
+      if (project === "0") this.tree.finish("join", [ino]);
+      else this.tree.schedule("join", [ino]);
+    }
     if (before.length > 0) this.#countInVolume(before[0], -1);
     if (entries.length > 0) this.#countInVolume(entry, 1);
     this.#entries.set(ino, [...entries]);

@@ -35,6 +35,17 @@ async function isFarBehind({ volume }: Archive, { state }: TreeIndex): Promise<b
   return false;
 }
 
+async function keptTree(archive: Archive): Promise<Kept<TreeIndex>> {
+  const source = `${archive.volume.fsid} ${await archive.home.get("era")}`;
+  return new Kept(archive, treeIndexName(archive.id), (db) => new TreeIndex(db, source));
+}
+
+/** Passes the index to `use` as it is, for a caller that has just updated it. */
+export async function withUpdatedTree<T>(archive: Archive, use: (tree: TreeIndex) => Promise<T>) {
+  using kept = await keptTree(archive);
+  return await kept.repairing(() => use(kept.index), false);
+}
+
 /**
  * Brings the index up to date, and passes it to `use`. If the update meets damage, it logs one line
  * and rebuilds the index. If `use` meets damage, the call fails, and the next call rebuilds the
@@ -46,8 +57,7 @@ export async function withTree<T>(
   use: (tree: TreeIndex, doubt: string | null) => T | Promise<T>,
   { ifCheap = false } = {},
 ): Promise<T> {
-  const source = `${archive.volume.fsid} ${await archive.home.get("era")}`;
-  using kept = new Kept(archive, treeIndexName(archive.id), (db) => new TreeIndex(db, source));
+  using kept = await keptTree(archive);
   const doubt = await kept.repairing(async () => {
     const tree = kept.index;
     if (ifCheap && await isFarBehind(archive, tree)) {

@@ -48,8 +48,10 @@ export interface TreeState {
  * - `check`: read the inode and, if it is a directory, compare its size with its entries.
  * - `listed`: this update has listed the directory, and the next update checks it again.
  * - `later`: the next update checks the inode.
+ * - `join`: the directory has got a project, which the files below it may lack. This step waits for
+ *   transfer/space/project_trees.ts, and not for an update.
  */
-const STEPS = ["look", "check", "listed", "later"] as const;
+const STEPS = ["look", "check", "listed", "later", "join"] as const;
 export type TreeStep = typeof STEPS[number];
 
 /** A condition in SQL on the columns of an entry, and its values. */
@@ -186,8 +188,8 @@ export class TreeIndex {
 
   /** Turns the `listed` and `later` steps into `check`. Call it at the beginning of an update. */
   carryOver(): void {
-    const sql = "UPDATE OR REPLACE pending SET step = ?1 WHERE step > ?1";
-    this.db.run(sql, STEPS.indexOf("check"));
+    const sql = "UPDATE OR REPLACE pending SET step = ?1 WHERE step IN (?2, ?3)";
+    this.db.run(sql, ...(["check", "listed", "later"] as const).map((one) => STEPS.indexOf(one)));
   }
 
   #create(source: string): TreeState {

@@ -1,7 +1,9 @@
 /** Quotas: the keeper's counting on a model, and refusals on a real mount. */
 
 import assert from "node:assert/strict";
+import { mock } from "node:test";
 import { setLimits } from "../../../../archive/stored/state/quotas.ts";
+import { TreeIndex } from "../../../../archive/stored/tree/tree_index.ts";
 import { formatRule, parseRule } from "../../../../cli/terminal/quota.ts";
 import { adminTest } from "../../../helpers/admin.ts";
 import { Rig } from "../../agent/rig.ts";
@@ -50,6 +52,29 @@ Deno.test("the totals that quota rules go by outlast the keeper's care for its t
   await rig.once();
   rig.step = (what) => assert.doesNotMatch(what, /^remove .*totl.*1095910219/);
   await rig.once();
+});
+
+Deno.test("the keeper gives a tree the project that its top gets after the quota, and reads no other", async () => {
+  const rig = await Rig.make(), { disk } = rig;
+  const paths = ["r/f", "r/sub/deep/f", "r/nested/f", "free/f", "outside"];
+  const files = paths.map((path) => rig.file(path, 1000).ino);
+  const parentOf = (ino: number) => disk.get(ino).links[0].parent;
+  await setLimits(await rig.archive(), { kind: "project", id: "10" }, { bytes: 2000 });
+  await rig.whileRunning(async (monitor) => {
+    await rig.sleep(15_000);
+    for (const [i, project] of [[0, 10n], [2, 11n], [3, 12n]] as const) {
+      disk.edit(parentOf(files[i])).project = project;
+    }
+    await rig.sleep(11_000);
+    assert.deepEqual(files.map((ino) => disk.get(ino).project), [10n, 10n, 0n, 0n, 0n]);
+    assert.deepEqual([disk.quotaRules.size, [...monitor.alerts]], [1, []]);
+    const listings = mock.method(TreeIndex.prototype, "entriesIn");
+    rig.file("r/sub/new", 1);
+    await rig.sleep(30_000);
+    const count = listings.mock.callCount();
+    listings.mock.restore();
+    assert.equal(count, 0);
+  });
 });
 
 adminTest(
@@ -117,6 +142,9 @@ adminTest(
   fails 1 'not permitted' rm -rf $MNT/.archive
   has "$(archive quota $MNT)" 'project 7 .* 2 *2  full'
   archive quota set --project 7 --files none; has "$(archive quota $MNT)" 'no quotas'
-  is "$(scoutfs quota-list $MNT)" ""; down
+  is "$(scoutfs quota-list $MNT)" ""
+  mkdir -p $MNT/r/sub; cp original $MNT/r/sub; archive quota set --project 10 --bytes 1M
+  scoutfs set-attr-x -p 10 $MNT/r; archive run --once
+  fails 1 'quota exceeded' cp original $MNT/r/sub/more; down
 `,
 );
