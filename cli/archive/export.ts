@@ -1,7 +1,7 @@
 /** `scoutfs archive export`. Any user who can read the configuration and the targets can run it. */
 
 import { basename, dirname, join, resolve } from "node:path";
-import { exportPaths } from "../../archive/transfer/export/export.ts";
+import { type ExportedPoint, exportPaths } from "../../archive/transfer/export/export.ts";
 import type { Config } from "../../archive/base/policy/config.ts";
 import { suggestion } from "../../archive/base/policy/document.ts";
 import { isWithin } from "../../archive/transfer/history/paths.ts";
@@ -15,6 +15,7 @@ import { openTargets, readConfig } from "../../archive/host/env.ts";
 import { lineAbove, lineAboveVolume } from "../../archive/host/lines.ts";
 import { realPathsOf } from "../../archive/host/places.ts";
 import { LABELS } from "../../archive/stored/catalog/documents.ts";
+import type { ExportStage } from "./export_check.ts";
 import { temporarySpool } from "./export_spool.ts";
 import { OutputFile } from "./output_file.ts";
 import { type ListOption, spellingsOf, withListed } from "./path_list.ts";
@@ -122,6 +123,12 @@ export async function exportTo(
   };
   if (at !== undefined) say(null, `going back to ${timeText(at)}`);
   if (!dryRun) report.showProgress("restored");
+  const isEverything = paths.length === 0 || paths.includes("");
+  const check = async (point: ExportedPoint | null, stage: ExportStage) => {
+    if (!isEverything || at !== undefined || point === null || Deno.uid() !== 0) return;
+    const { checkVolume } = await import("./export_check.ts");
+    await checkVolume(report.options.config, config, point, stage);
+  };
   const request = {
     paths,
     spellings: spellingsOf(absent, (path) => archivedPath(config, path)),
@@ -129,6 +136,7 @@ export async function exportTo(
     from,
     thaw,
     checksums: sums?.write,
+    approve: (newest: ExportedPoint | null) => check(newest, "before writing"),
     above: {
       source: await lineAboveVolume(config.mount),
       destination: options.to === undefined
@@ -154,7 +162,5 @@ export async function exportTo(
   if (present > 0) parts.push(`${present} already there`);
   if (problems > 0) parts.push(counted(problems, "problem"));
   say({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
-  const isEverything = paths.length === 0 || paths.includes("");
-  if (!isEverything || at !== undefined || newest === null || Deno.uid() !== 0) return;
-  await (await import("./export_check.ts")).checkVolume(report, config, newest);
+  if (!dryRun) await check(newest, "after writing");
 }

@@ -1,6 +1,7 @@
 /**
- * Checks after an export of everything that the volume has nothing newer, since people give up the
- * volume on that answer. `export` calls it last, so that a hanging volume cannot hold up the files.
+ * Checks for an export of everything that the volume has nothing newer, since people give up the
+ * volume on that answer. `export` calls it before it writes, because a repeat would not replace
+ * stale files, and again at the end, for the changes that were made meanwhile.
  *
  * Invariant: the check changes nothing, and a volume that is not mounted here is no failure.
  */
@@ -16,12 +17,14 @@ import { FOREVER } from "../../archive/stored/state/queues.ts";
 import type { ExportedPoint } from "../../archive/transfer/export/export.ts";
 import type { ArchiveEnv } from "../../archive/base/env.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
-import { ENOTCONN } from "../../format/errno.ts";
+import { EAGAIN, ENOTCONN, ETIMEDOUT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
 import { mountAt } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
-import type { Report } from "./report.ts";
 import { SILENT, unlessLate, unlessSilent } from "./silence.ts";
+
+export type ExportStage = "before writing" | "after writing";
 
 const AS_IT_IS = "give `--at now` to export the archive as it is";
 
@@ -35,58 +38,102 @@ async function ownArchive(env: ArchiveEnv, id: string): Promise<Archive | null> 
   return null;
 }
 
+/** Returns the path of the first of these inodes that an export has to include, or null. */
+async function firstPath(archive: Archive, infos: readonly InodeInfo[]): Promise<string | null> {
+  const named = infos.filter((info) => !isUnlinked(info));
+  const coverage = await Coverage.of(archive, named);
+  for (const info of named) {
+    const path = coverage.pathOf(info) ?? `inode ${info.ino}`;
+    if (!isInHome(path)) return path || ".";
+  }
+  return null;
+}
+
 /** Returns the path of something that was changed after the point, or null. */
 async function changedAfter(archive: Archive, point: ExportedPoint): Promise<string | null> {
   const { volume, home } = archive, seq = point.era === await home.get("era") ? point.seq + 1 : 0;
   for await (const entries of volume.walk("committed_meta_seq", { seq, ino: 0 }, FOREVER)) {
     // Reading and releasing a file also advance its meta_seq, but leave its ctime.
     const changed = (await describePresent(volume, entries.map(({ ino }) => ino)))
-      .filter((info) => !isUnlinked(info) && millisecondsOf(info.ctime) > point.time);
-    const coverage = await Coverage.of(archive, changed);
-    for (const info of changed) {
-      const path = coverage.pathOf(info) ?? `inode ${info.ino}`;
-      if (!isInHome(path)) return path || ".";
-    }
+      .filter((info) => millisecondsOf(info.ctime) > point.time);
+    const path = await firstPath(archive, changed);
+    if (path !== null) return path;
   }
   return null;
 }
 
-/** Returns what the volume has and the export lacks, or null. */
-async function shortfallOf(env: ArchiveEnv, point: ExportedPoint): Promise<string | null> {
-  const archive = await ownArchive(env, point.archive);
-  if (archive === null) return null;
-  await askForCommits(archive);
-  const path = await changedAfter(archive, point);
-  if (path !== null) return `changes that are newer than the restore point, such as ${path}`;
-  return (await uncopied(archive)).backlog.files > 0 ? "files that are not copied yet" : null;
+interface Shortfall {
+  readonly what: string;
+  /** What to do before copying. */
+  readonly first?: string;
 }
 
-/** `config` has no real uids in its rules, so the configuration is read again. */
-export async function checkVolume(report: Report, config: Config, point: ExportedPoint) {
-  const giveUp = (): never => {
-    report.problem(`${config.mount} does not answer, and may have newer files: ${AS_IT_IS}`);
-    return Deno.exit();
+/** Returns what the volume has and the export lacks, or null. */
+async function shortfallOf(env: ArchiveEnv, point: ExportedPoint): Promise<Shortfall | null> {
+  const archive = await ownArchive(env, point.archive), { volume } = env;
+  if (archive === null) return null;
+  // The volume learns of a store to a mapping only when the kernel writes the page back, at the
+  // latest when the file is closed. So ask for the open files first, and then for the changes.
+  const open = await firstPath(
+    archive,
+    await describePresent(volume, [...await volume.openForWriting()]),
+  );
+  if (open !== null) {
+    const what = `files that are open for writing, such as ${open}`;
+    return { what, first: "stop the programs that write them" };
+  }
+  await askForCommits(archive);
+  const path = await changedAfter(archive, point);
+  if (path !== null) {
+    return { what: `changes that are newer than the restore point, such as ${path}` };
+  }
+  const { backlog } = await uncopied(archive);
+  return backlog.files > 0 ? { what: "files that are not copied yet" } : null;
+}
+
+/**
+ * Throws unless the point has all that the volume has. The configuration is read again from `file`,
+ * because `config` has no real uids in its rules.
+ */
+export async function checkVolume(
+  file: string,
+  { mount }: Config,
+  point: ExportedPoint,
+  stage: ExportStage,
+): Promise<void> {
+  const silence = () =>
+    new FsError(ETIMEDOUT, `${mount} does not answer, and may have newer files: ${AS_IT_IS}`);
+  const cannotCheck = (e: unknown): never => {
+    if (!(e instanceof FsError)) throw e;
+    throw new FsError(e.errno, `cannot check ${mount} for newer files: ${e.message}; ${AS_IT_IS}`);
   };
-  const open = async () => {
-    // A monitor of its own keeps the warnings about a host's agent out of an export.
-    return await openEnv(readConfig(report.options.config), new Monitor(() => {}));
-  };
-  const found = await unlessLate(
+  // A monitor of its own keeps the warnings about a host's agent out of an export.
+  const open = async () => await openEnv(readConfig(file), new Monitor(() => {}));
+  const env = await unlessLate(
     open().catch((e: unknown) => {
-      if (!(e instanceof FsError)) throw e;
-      if (e.errno === ENOTCONN || mountAt(realPath(config.mount))?.type.endsWith("scoutfs")) {
-        report.problem(`cannot check ${config.mount} for newer files: ${e.message}; ${AS_IT_IS}`);
-      }
-      return null;
+      const isAbsent = e instanceof FsError && e.errno !== ENOTCONN &&
+        !mountAt(realPath(mount))?.type.endsWith("scoutfs");
+      return isAbsent ? null : cannotCheck(e);
     }),
   );
-  if (found === null) return;
-  await using env = found === SILENT ? giveUp() : found;
-  const shortfall = await unlessSilent(env.volume, shortfallOf(env, point));
-  if (shortfall === SILENT) return giveUp();
+  if (env === null) return;
+  if (env === SILENT) throw silence();
+  await using closing = new AsyncDisposableStack();
+  closing.use(env);
+  const shortfall = await unlessSilent(env.volume, shortfallOf(env, point)).catch(cannotCheck);
   if (shortfall === null) return;
-  report.problem(
-    `the volume has ${shortfall}: run \`scoutfs archive copy -r ${config.mount}\` and ` +
-      `\`scoutfs archive run --once\`, and export again; or ${AS_IT_IS}`,
+  if (shortfall === SILENT) {
+    // Leave the volume open, since closing it would wait for the hanging calls.
+    closing.move();
+    throw silence();
+  }
+  const { what, first } = shortfall;
+  const where = stage === "after writing" ? ", to a new file or a new, empty directory" : "";
+  throw new FsError(
+    EAGAIN,
+    `the volume has ${what}: ${
+      first ? `${first}, ` : ""
+    }run \`scoutfs archive copy -r ${mount}\` ` +
+      `and \`scoutfs archive run --once\`, and export again${where}; or ${AS_IT_IS}`,
   );
 }

@@ -36,8 +36,9 @@ interface Passage {
 const NONE: ReadonlySet<number> = new Set();
 /** Stands for every user whom no directory names. */
 const ANYBODY = -1;
+const WRITE = 2, SET_ID = 0o6000;
 
-/** One permission of one directory. */
+/** One permission of one inode. */
 class Gate {
   readonly named: ReadonlyMap<number, boolean>;
   readonly #usual: Passage;
@@ -67,6 +68,15 @@ const gatesOf = (line: Line, lastBit: number): Gate[] =>
 
 export const isOpenToAll = ({ mode, acl }: Rights): boolean => (mode & 0o55) === 0o55 && acl === "";
 
+/** Whether `gate` keeps out somebody who passes all of `ours`, other than root and `trusted`. */
+function isLost(gate: Gate, ours: readonly Gate[], trusted: readonly number[]): boolean {
+  const uids = new Set([ANYBODY, ...[gate, ...ours].flatMap(({ named }) => [...named.keys()])]);
+  return uids.difference(new Set([0, ...trusted])).values().some((uid) => {
+    const wanted = gate.passageOf(uid);
+    return !isFree(wanted) && !ours.some((own) => implies(own.passageOf(uid), wanted));
+  });
+}
+
 /**
  * Returns a directory of `source` that keeps out somebody who can search or list the last directory
  * of `destination`, or null if there is none. Root and the users in `trusted` do not count.
@@ -75,17 +85,22 @@ export function barrierLost(source: Line, destination: Line, trusted: readonly n
   if (source.every(isOpenToAll)) return null;
   for (const lastBit of [SEARCH, READ]) {
     const ours = gatesOf(destination, lastBit);
-    for (const gate of gatesOf(source, lastBit)) {
-      const uids = new Set([ANYBODY, ...[gate, ...ours].flatMap(({ named }) => [...named.keys()])]);
-      for (const uid of uids.difference(new Set([0, ...trusted]))) {
-        const wanted = gate.passageOf(uid);
-        if (!isFree(wanted) && !ours.some((own) => implies(own.passageOf(uid), wanted))) {
-          return gate.rights;
-        }
-      }
-    }
+    const lost = gatesOf(source, lastBit).find((gate) => isLost(gate, ours, trusted));
+    if (lost !== undefined) return lost.rights;
   }
   return null;
+}
+
+/**
+ * Whether `copy` has a set-id bit that the file `original` lacks, or lets somebody read or write whom
+ * `original` does not. Root and the user `trusted` do not count.
+ */
+export function isWider(copy: Rights, original: Rights, trusted: number): boolean {
+  if ((["mode", "uid", "gid", "acl"] as const).every((key) => copy[key] === original[key])) {
+    return false;
+  }
+  return (copy.mode & ~original.mode & SET_ID) !== 0 ||
+    [READ, WRITE].some((bit) => isLost(new Gate(original, bit), [new Gate(copy, bit)], [trusted]));
 }
 
 /** Works like `barrierLost`, and trusts the user whose directory held the files. */

@@ -4,10 +4,11 @@
  * Invariant: the staging directory is private, and was created by this process.
  */
 
+import { basename, dirname } from "node:path";
 import { EBUSY } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Stat } from "../../../fs/live/stat.ts";
-import { exists } from "../../../fs/sys/paths.ts";
+import { exists, realPath } from "../../../fs/sys/paths.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { ACCESS_ACL, DEFAULT_ACL } from "../../stored/catalog/record.ts";
 import { isWithin, namesOf } from "../history/paths.ts";
@@ -86,6 +87,15 @@ export class Destination implements Disposable {
     using staging = this.root.directory(STAGING);
     for (const name of staging.names()) if (/^\d+$/.test(name)) staging.remove(name);
     this.root.remove(STAGING, { isDirectory: true });
+  }
+
+  /** Removes the root if this export has created it. Call it only before anything is written. */
+  abandon(): void {
+    this.removeStaging();
+    if (!this.isNew) return;
+    const path = realPath(this.path);
+    using parent = DirectoryHandle.at(dirname(path), 0o777);
+    parent.remove(basename(path), { isDirectory: true });
   }
 
   [Symbol.dispose](): void {

@@ -29,6 +29,8 @@ export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "tha
   readonly above?: Surroundings | undefined;
   /** Receives a list of checksums for `sha256sum -c`. */
   readonly checksums?: ExportSink | undefined;
+  /** Gets the result's `newest` before anything is written, and throws to refuse the export. */
+  readonly approve?: (newest: ExportedPoint | null) => Promise<void>;
 }
 
 /** A restore point, and the id of its archive. */
@@ -99,6 +101,10 @@ export async function exportPaths(
   const { inventory: { tables, packs, history }, result: { plan, pointTime } } = consulted;
   const point = history.points.newest,
     newest = point ? { ...point, archive: sources.archive } : null;
+  await request.approve?.(newest).catch((e: unknown) => {
+    destination?.abandon();
+    throw e;
+  });
   env.monitor.expected = plan.amount(JOINT);
 
   const schedule = new Schedule(tables, packs);

@@ -37,7 +37,7 @@ import type { Rights } from "../../stored/state/rights.ts";
 
 const { AT_EMPTY_PATH, AT_REMOVEDIR, AT_SYMLINK_NOFOLLOW, O_DIRECTORY, O_NOFOLLOW } = linux;
 const RENAME_NOREPLACE = 1;
-const EMPTY = cString("");
+const EMPTY = cString(""), ACL_NAME = cString(ACCESS_ACL);
 const XATTR_VALUE = new Uint8Array(65536);
 
 const { symbols: c } = Deno.dlopen("libc.so.6", {
@@ -50,6 +50,7 @@ const { symbols: c } = Deno.dlopen("libc.so.6", {
   ftruncate: { parameters: ["i32", "i64"], result: "i32" },
   futimens: { parameters: ["i32", "buffer"], result: "i32" },
   linkat: { parameters: ["i32", "buffer", "i32", "buffer", "i32"], result: "i32" },
+  lgetxattr: { parameters: ["buffer", "buffer", "buffer", "u32"], result: "i32" },
   lsetxattr: { parameters: ["buffer", "buffer", "buffer", "u32", "i32"], result: "i32" },
   mkdirat: { parameters: ["i32", "buffer", "u32"], result: "i32" },
   // `syscall` is used to call `mknodat`, which older C libraries have only as a macro.
@@ -69,6 +70,12 @@ const failure = (code: number): FsError => new FsError(code, strerror(code));
 function checked(result: number, ...harmless: number[]): number {
   if (result < 0 && !harmless.includes(errno())) throw failure(errno());
   return result;
+}
+
+/** `got` is the result of the call that has just read the ACL into `XATTR_VALUE`. */
+function withAcl({ mode, uid, gid }: Stat, got: number): Rights {
+  const length = Math.max(0, checked(got, ENODATA, EOPNOTSUPP));
+  return { mode, uid, gid, acl: XATTR_VALUE.subarray(0, length).toHex() };
 }
 
 function nameBytes(name: string): Uint8Array<ArrayBuffer> {
@@ -177,10 +184,13 @@ export class DirectoryHandle extends FileHandle {
   }
 
   rights(): Rights {
-    const { mode, uid, gid } = this.stat()!;
-    const got = c.fgetxattr(this.fd, cString(ACCESS_ACL), XATTR_VALUE, XATTR_VALUE.length);
-    const length = Math.max(0, checked(got, ENODATA, EOPNOTSUPP));
-    return { mode, uid, gid, acl: XATTR_VALUE.subarray(0, length).toHex() };
+    return withAcl(this.stat()!, c.fgetxattr(this.fd, ACL_NAME, XATTR_VALUE, XATTR_VALUE.length));
+  }
+
+  /** Returns the rights of an entry, whose status is `stat`. */
+  rightsOf(name: string, stat: Stat): Rights {
+    const link = cString(`/proc/self/fd/${this.fd}/${name}`);
+    return withAcl(stat, c.lgetxattr(link, ACL_NAME, XATTR_VALUE, XATTR_VALUE.length));
   }
 
   /** Lists the directory. This works only if its names are UTF-8. */

@@ -7,6 +7,7 @@
  * - No existing file is replaced, so an export can be run again.
  * - A new directory is private until the export has finished writing below it.
  * - No file goes into a directory that lets in more people than the archived one did.
+ * - An existing file that lets in more people than the archived one does not count as exported.
  */
 
 import { createHash } from "node:crypto";
@@ -23,6 +24,7 @@ import {
   exposureOf,
   exposureText,
   isOpenToAll,
+  isWider,
   type Line,
   narrowed,
   rightsText,
@@ -45,6 +47,7 @@ import { RunWriter } from "./run_writer.ts";
 const WITHOUT_DATA = "0";
 const HASH_BYTES = 4 << 20;
 const OWNER_ALL = 0o700;
+const NAME_TAKEN = "something else has its name: export into a new, empty directory";
 const KEEPS_NO_MODES =
   "this filesystem cannot keep it private, so nothing below it was exported: " +
   "mount that with umask=077, or use --tar";
@@ -154,7 +157,7 @@ export class TreeWriter {
     const stat = parent.stat(name);
     if (stat === null || !isDirectory(stat) || this.#isOfTwin(path)) {
       this.#refused.add(path);
-      throw new FsError(EEXIST, "something else has its name");
+      throw new FsError(EEXIST, NAME_TAKEN);
     }
     this.#useExisting(dir, stat, parent.entry(name));
     if (!this.#wouldExpose(dir, false)) outcomes.present(1);
@@ -287,9 +290,9 @@ export class TreeWriter {
       try {
         const isFree = this.#hasMadeAll && parentOf(path) !== "";
         const stat = isFree ? null : this.#parentOf(path).stat(nameOf(path));
-        if (stat === null) free.push(path);
-        else if (isSame(stat, item.record) && !this.#isOfTwin(path)) same.push(path);
-        else outcomes.tell({ kind: "differs", path, message: "something else has its name" });
+        const message = stat && this.#differenceAt(path, stat, item.record);
+        if (message !== null) outcomes.tell({ kind: "differs", path, message });
+        else (stat === null ? free : same).push(path);
       } catch (e) {
         this.#fail([path], e);
       }
@@ -299,6 +302,16 @@ export class TreeWriter {
     if (free.length === 0) return;
     if (item.pieces!.length > 0) schedule.add(file);
     else await this.#makeWithoutData(file);
+  }
+
+  /** Says why the existing entry at `path` cannot stand for the archived file, or returns null. */
+  #differenceAt(path: string, stat: Stat, record: InodeRecord): string | null {
+    if (!isSame(stat, record) || this.#isOfTwin(path)) return NAME_TAKEN;
+    if (record.target !== undefined) return null;
+    const found = this.#parentOf(path).rightsOf(nameOf(path), stat), archived = rightsOf(record);
+    if (!isWider(found, archived, this.#stagingStat.uid)) return null;
+    return `it lets in more people than the archived file (${rightsText(archived)}): ` +
+      "remove it, or export into a new, empty directory";
   }
 
   /** Adds the missing names to a file that already exists under the names `same`. */

@@ -32,7 +32,7 @@ adminTest(
   archive init; echo data | tee $MNT/{old,scratch}; archive run --once; echo data >$MNT/new
   for name in new scratch; do fails 1 'nothing was verified' archive verify $MNT/$name; done
   fails 0 'no rule copies.*: 1' archive verify $MNT/{old,scratch}
-  fails 1 'scratch: not exported: it has no copy' archive export --to all
+  fails 1 'scratch: not exported: it has no copy' archive export --to all --at now
   fails 1 new archive export --to one new
   down
 `,
@@ -46,13 +46,39 @@ adminTest(
   cat $MNT/dir/old; archive release $MNT/dir/old; archive export --to first
   echo data >$MNT/dir/new
   refused 'newer than the restore point, such as dir.*copy -r' archive export --to second
-  is $(<second/dir/old) data; archive export --to part dir/old; archive export --to then --at now
+  test ! -e second; archive export --to part dir/old; archive export --to then --at now
   archive copy -r $MNT; archive run --once; archive export --to second; is $(<second/dir/new) data
   mv $MNT/dir/new $MNT/dir/renamed; fails 1 'newer than' archive export --tar all.tar $MNT
+  test ! -e all.tar
   cp $TOML known; printf '[[rule]]\nuser = "no-such-user"\n[[rule]]\n' >>$TOML
   refused 'cannot check .*no-such-user.*--at now' archive export --to unknown; mv known $TOML
   kill -9 $(server); eventually '! ls $MNT/dir'
-  refused 'cannot check .*--at now' archive export --to dead; umount -lc $MNT
+  refused 'cannot check .*--at now' archive export --to dead; test ! -e dead
+  archive export --to dead --at now; is $(<dead/dir/old) data; umount -lc $MNT
   archive export --to third; rm -f $SCOUTFS_RUNTIME_DIR/mounts/*.json; up; down
+`,
+);
+
+adminTest(
+  "an export of everything fails for a store to a mapping, and for a change while it runs",
+  String.raw`
+  . '${new URL("../../cli/archive.sh", import.meta.url).pathname}'
+  configure nas; archive init; echo old >$MNT/x; cp original $MNT; archive run --once
+  mkfifo go; python3 -c "if 1:
+    import mmap
+    with open('$MNT/x', 'r+b') as f: m = mmap.mmap(f.fileno(), 0)
+    m[:3] = b'new'; open('stored', 'w'); open('go').read()" &
+  mapper=$!; eventually 'test -e stored'
+  refused 'open for writing, such as x: stop .*--at now' archive export --to out; test ! -e out
+  : >go; wait $mapper; refused 'copy -r' archive export --to out
+  archive copy -r $MNT; archive run --once; start_agent; archive export --to out; stop_agent
+  is $(<out/x) new
+
+  # The stream is larger than the pipe, so the export waits for its reader.
+  late() { archive export --tar - | { head -c 1; chmod 600 $MNT/x; cat; }; return $PIPESTATUS; }
+  fails 1 'such as x: .*export again, to a new file' eval 'late >/dev/null'
+  archive run --once; fails 1 'x: it lets in more people.*new, empty directory' archive export --to out
+  rm out/x; archive export --to out; is $(stat -c %a out/x) 600
+  down
 `,
 );

@@ -306,6 +306,35 @@ test("nothing is replaced, and no link leads outside", async (place) => {
   await assert.rejects(place.export(s.env(), "directory"), /another export is writing there/);
 });
 
+test("a file that is already there must not let in more people than the archived one", async (place) => {
+  const s = await Scene.begin();
+  const changes = {
+    read: "chmod o+r",
+    written: "chmod g+w",
+    owner: "chown 5",
+    group: "chgrp 5",
+    acl: "setfacl -m u:5:r",
+    setid: "chmod u+s",
+  };
+  for (const path of [...Object.keys(changes), "closed", "same"]) {
+    s.put(path, "archived");
+    const node = s.edit(path);
+    Object.assign(node, { uid: 9, gid: 9, mode: node.mode & ~0o777 | 0o750 });
+  }
+  s.edit("same").xattrs.set("system.posix_acl_access", ACL);
+  await s.run();
+  assert.deepEqual(await place.export(s.env(), "directory"), []);
+  for (const [path, change] of Object.entries(changes)) place.sh(`${change} out/${path}`);
+  place.sh("chmod 600 out/closed");
+  assert.deepEqual(
+    await place.export(s.env(), "directory"),
+    Object.keys(changes).map((path) => `differs ${path}`).sort(),
+  );
+  place.sh(`cd out; rm closed "$@"`, ...Object.keys(changes));
+  assert.deepEqual(await place.export(s.env(), "directory"), []);
+  assert.deepEqual(place.listing().read, listingOf(s.disk).read);
+});
+
 /** Each look at the clock takes a second, so that threads take over after the first run of files. */
 function withSlowCalls(env: ReturnType<Scene["env"]>): typeof env {
   let now = env.clock.now();
