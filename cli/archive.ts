@@ -243,6 +243,7 @@ function catalogCommands(c: Command, perform: Perform): void {
       "--to <directory>",
       "restore below this directory of the volume: a/b becomes DIRECTORY/a/b",
     )
+    .option("--old-permissions", "do not close the directories that were closed later")
     .option("--from <target>", "read the catalog from this target only")
     .option(
       "--thaw",

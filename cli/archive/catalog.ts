@@ -31,6 +31,7 @@ interface RestoreOptions extends DryRun, ListOption {
   readonly all?: boolean;
   readonly at?: string;
   readonly to?: string;
+  readonly oldPermissions?: boolean;
   readonly from?: string;
   readonly thaw?: boolean;
   readonly first?: readonly string[];
@@ -116,7 +117,10 @@ export async function restorePaths(
   if (at !== undefined) report.result(null, `going back to ${timeText(at)}`);
   if (!dryRun) report.showProgress("restored");
   const spellings = spellingsOf(absent, (path) => volumePath(env, path));
-  const request = { paths, spellings, lastStates, all, at, to, from, thaw, dryRun, first, share };
+  // What fsck has moved into `lost+found` was not closed by anybody's wish.
+  const oldPermissions = options.oldPermissions || options.dropped;
+  const what = { paths, spellings, lastStates, all, at, first, share };
+  const request = { ...what, to, oldPermissions, from, thaw, dryRun };
   const result = await restore(env, request, (event) => {
     if (event.kind === "restored" && !dryRun) return;
     const path = event.path === null ? null : shownPath(env, event.path);

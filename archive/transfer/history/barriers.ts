@@ -1,6 +1,6 @@
 /**
  * Finds out what has become of a directory of a restore point, so that closing a directory also
- * closes its past. `find` and the mounted past ask this.
+ * closes its past. `find`, the mounted past, `restore` and `export` ask this.
  *
  * The *barriers* of a directory are its last state, the last states of the directories that held it
  * last, and those of a directory that took its path after it was deleted or the volume was lost.

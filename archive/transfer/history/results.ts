@@ -19,6 +19,11 @@ export interface RestoreRequest {
   readonly at?: number | undefined;
   /** A directory to restore into instead of the root: `a/b` is restored as `TO/a/b`. */
   readonly to?: string | undefined;
+  /**
+   * If true, directories get their old rights even if they were closed later. `all` without `to`
+   * implies it.
+   */
+  readonly oldPermissions?: boolean | undefined;
   readonly dryRun?: boolean | undefined;
   /** If set, the catalog and the manifests are read only from this target. */
   readonly from?: string | undefined;

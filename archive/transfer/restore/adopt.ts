@@ -81,7 +81,9 @@ async function requireSilentOwner(home: Home, sources: readonly LabelledTarget[]
       EBUSY,
       `target ${source.target.name} has changed since the restore began: the old volume seems to ` +
         "be in use, and `adopt` would end its copying. A drill needs no `adopt`. To replace that " +
-        "volume, stop its agents and repeat `scoutfs archive restore --all`, or give --force",
+        "volume, stop its agents and run `scoutfs archive restore --all` on a new volume. A repeat " +
+        "on this one adds the new files, but does not delete, rename or close " +
+        "anything. --force adopts without the changes",
     );
   }
 }

@@ -173,9 +173,9 @@ export class Builder {
       onRefusal: (why: string) => context.tell("failed", path, why),
     }));
     const failures = await stagingDir.finishDirectories(filled, isNewVolume);
-    for (const { era, path, ino } of dirs) {
+    for (const { era, path, ino, item } of dirs) {
       if (failures.has(ino!)) context.fail(path, failures.get(ino!));
-      else if (path === "") context.note(era, "", ino!);
+      else if (path === "") context.note(era, "", ino!, item);
     }
   }
 
@@ -215,7 +215,11 @@ export class Builder {
     const info = await describeOne(volume, ino);
     if (isUnfinished) return await this.#closeUntilFinished(info, item!.record);
     // A dry run of a recovery cannot tell whether the root is to get the archive's fields.
-    if (journal !== null && (stagingDir === null || journal.entriesOf(era, "").length > 0)) return;
+    if (journal !== null && stagingDir === null) return;
+    // A root without an item has no rights to compare with the journal.
+    if (item === null ? journal?.entriesOf(era, "").length : journal?.hadRights(era, "", item)) {
+      return;
+    }
     const barrier = await exposureIn(volume, info, this.#plan.rootLine);
     if (barrier === null) return;
     throw new FsError(EACCES, `${to || "the volume's root"}: ${exposureText(barrier, "restored")}`);
@@ -244,9 +248,10 @@ export class Builder {
   /**
    * Looks the directory up in the journal, and records the result in the plan. Returns true if an
    * earlier restore created or found the directory, or if users have deleted its parent since.
-   * Otherwise it does nothing and returns false.
+   * Otherwise, and below a directory that was left out, it does nothing and returns false.
    */
   async #takeFromJournal(dir: PlannedDirectory, parent: number | null): Promise<boolean> {
+    if (parent === null) return false;
     // Look under era 0 too. The journal uses era 0 for a directory that was planned only as the
     // ancestor of another path.
     const inos = [dir.era, 0].flatMap((era) => this.setup.journal?.entriesOf(era, dir.path) ?? [])
@@ -254,8 +259,12 @@ export class Builder {
     if (inos.length === 0 && parent !== DELETED) return false;
     const info = (await describePresent(this.env.volume, inos)).find((one) => !isUnlinked(one));
     const isUnfinished = dir.item !== null && info?.xattrs.has(UNFINISHED) === true;
-    this.#plan.setDirectory(dir, info?.ino ?? DELETED, isUnfinished);
     this.#context.forgo(dir.item);
+    // The old volume may have closed the directory since the earlier restore.
+    const isChecked = dir.item === null ||
+      this.setup.journal!.hadRights(dir.era, dir.path, dir.item);
+    if (info !== undefined && !isChecked && !await this.#keepsPrivate(dir, info)) return true;
+    this.#plan.setDirectory(dir, info?.ino ?? DELETED, isUnfinished);
     if (info === undefined) this.#context.tellGone({ parent, path: dir.path });
     const isInPlace = info?.links[0].parent === parent && info.links[0].name === nameOf(dir.path);
     const difference = info && dir.item && !isUnfinished && differenceOf(info, dir.item.record);
@@ -292,7 +301,7 @@ export class Builder {
         if (item === null) {
           context.tell("note", path, "its owner is not known: only root can enter it");
         }
-        context.note(dir.era, path, found);
+        context.note(dir.era, path, found, item);
         context.countRestored(path, 0);
         continue;
       }
@@ -303,23 +312,38 @@ export class Builder {
     }
   }
 
+  #skipTree(dir: PlannedDirectory, why: string): void {
+    this.hasSkippedTree = true;
+    this.#plan.setDirectory(dir, null, false);
+    this.#context.tell("differs", dir.path, why);
+  }
+
+  /**
+   * Whether the existing directory may get the files of `dir`. An unfinished one is closed for
+   * them. If another one is too open, its tree is left out.
+   */
+  async #keepsPrivate(dir: PlannedDirectory, info: InodeInfo): Promise<boolean> {
+    if (dir.item === null) return true;
+    if (info.xattrs.has(UNFINISHED)) {
+      await this.#closeUntilFinished(info, dir.item.record);
+      return true;
+    }
+    const barrier = await exposureIn(this.env.volume, info, [rightsOf(dir.item.record)]);
+    if (barrier !== null) this.#skipTree(dir, exposureText(barrier, "restored"));
+    return barrier === null;
+  }
+
   async #useExisting(dir: PlannedDirectory, info: InodeInfo): Promise<void> {
     const context = this.#context, { path, item } = dir;
-    const skip = (why: string) => {
-      this.hasSkippedTree = true;
-      context.tell("differs", path, why);
-    };
-    if (!isDirectory(info)) return skip("exists with another type: nothing below it was restored");
-    const isUnfinished = item !== null && info.xattrs.has(UNFINISHED);
-    if (isUnfinished) await this.#closeUntilFinished(info, item.record);
-    else if (item !== null) {
-      const barrier = await exposureIn(this.env.volume, info, [rightsOf(item.record)]);
-      if (barrier !== null) return skip(exposureText(barrier, "restored"));
+    if (!isDirectory(info)) {
+      return this.#skipTree(dir, "exists with another type: nothing below it was restored");
     }
+    if (!await this.#keepsPrivate(dir, info)) return;
+    const isUnfinished = item !== null && info.xattrs.has(UNFINISHED);
     const difference = item === null || isUnfinished ? null : differenceOf(info, item.record);
     if (difference !== null) context.tell("note", path, `exists with ${difference}`);
     this.#plan.setDirectory(dir, info.ino, isUnfinished);
-    context.note(dir.era, path, info.ino);
+    context.note(dir.era, path, info.ino, item);
     if (this.setup.paths.some((asked) => isWithin(path, asked))) this.counts.present++;
   }
 

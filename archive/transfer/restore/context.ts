@@ -143,8 +143,8 @@ export class RestoreContext {
    * Adds the path to the journal, if there is one, so that later restores know that it was
    * restored.
    */
-  note(era: number, path: string, ino: number, file?: Item): void {
-    if (this.setup.stagingDir !== null) this.setup.journal?.add(era, path, ino, file);
+  note(era: number, path: string, ino: number, item: Item | null): void {
+    if (this.setup.stagingDir !== null) this.setup.journal?.add(era, path, ino, item);
   }
 
   /**

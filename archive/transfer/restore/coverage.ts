@@ -50,13 +50,22 @@ export async function isCovered(archive: Archive, source: LabelledTarget): Promi
   return restored !== null && restored === await digestOf(source).catch(unreadable);
 }
 
-/** Notes the `digests` of the `foreign` targets, for `hasChangedSinceRestore`. */
+/**
+ * Notes the `digests` of the `foreign` targets, for `hasChangedSinceRestore`. Returns whether one
+ * differs from what an earlier restore noted.
+ */
 export async function noteListings(
   { home }: Archive,
   foreign: readonly LabelledTarget[],
   digests: ReadonlyMap<string, string>,
-): Promise<void> {
-  for (const key of foreign.map(keyOf)) await home.set(`seen.${key}`, digests.get(key) ?? null);
+): Promise<boolean> {
+  let hasChanged = false;
+  for (const key of foreign.map(keyOf)) {
+    const seen = await home.get(`seen.${key}`), now = digests.get(key) ?? null;
+    hasChanged ||= seen !== null && now !== null && seen !== now;
+    await home.set(`seen.${key}`, now);
+  }
+  return hasChanged;
 }
 
 /** Call it before the volume claims the target, since its own writes will change the listing. */

@@ -20,7 +20,8 @@ import type { ArchiveEnv } from "../../base/env.ts";
 import type { Tables } from "../../base/tables.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { ensureRecordFile, type Home, PRIVATE_DIRECTORY } from "../../stored/state/home.ts";
-import { changeOne, describeOne, ensure } from "../../stored/state/inodes.ts";
+import { changeOne, describeOne, ensure, isDirectory } from "../../stored/state/inodes.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
 import { sha256OfText } from "../../base/text_checksum.ts";
 import type { Item } from "../history/inventory.ts";
 import { contentsKeyOf } from "../history/late_history.ts";
@@ -38,8 +39,8 @@ export interface JournalEntry {
   readonly archivedIno: number;
   readonly contents: string;
   /**
-   * The result of `stateOf` for the file when it was restored. Empty for a directory, and if the
-   * administrator chose this version with `--at`.
+   * The result of `stateOf` for the file when it was restored. Empty if the administrator chose
+   * this version with `--at`. For a directory, a hash of the rights that the archive had for it.
    */
   readonly state: string;
 }
@@ -61,6 +62,11 @@ export const contentsOf = (item: Item): string => digestOf(contentsKeyOf(item));
  */
 export const stateOf = ({ size, version, mtime, ctime, mode, uid, gid }: InodeRecord): string =>
   digestOf(size, size > 0 && version, mtime, ctime, mode, uid, gid);
+
+const rightsDigestOf = ({ record }: Item): string => {
+  const { mode, uid, gid, acl } = rightsOf(record);
+  return digestOf(mode, uid, gid, acl);
+};
 
 /**
  * Whether the root has only dot files and `lost+found`, as after an administrator has emptied it.
@@ -139,11 +145,23 @@ export class Journal {
     return this.tables.all("SELECT * FROM journal WHERE key = ?", digestOf(era, path));
   }
 
-  /** Adds an entry, which `flush` writes to the volume. `file` is absent for a directory. */
-  add(era: number, path: string, ino: number, file?: Item): void {
-    const state = file && !this.goesBack ? stateOf(file.record) : "";
-    const contents = file ? contentsOf(file) : "";
-    this.#pending.push([digestOf(era, path), ino, file?.record.ino ?? 0, contents, state]);
+  /**
+   * Whether an earlier restore took the directory when the archive had these same rights for it.
+   * If the directory is more open now, then users of this volume have opened it.
+   */
+  hadRights(era: number, path: string, dir: Item): boolean {
+    return this.entriesOf(era, path).some(({ state }) => state === rightsDigestOf(dir));
+  }
+
+  /** Adds an entry, which `flush` writes to the volume. Only a file must have an `item`. */
+  add(era: number, path: string, ino: number, item: Item | null = null): void {
+    const key = digestOf(era, path);
+    if (item === null || isDirectory(item.record)) {
+      this.#pending.push([key, ino, 0, "", item === null ? "" : rightsDigestOf(item)]);
+    } else {
+      const state = this.goesBack ? "" : stateOf(item.record);
+      this.#pending.push([key, ino, item.record.ino, contentsOf(item), state]);
+    }
   }
 
   async flush(): Promise<void> {

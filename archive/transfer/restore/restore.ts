@@ -30,6 +30,9 @@ import { attach, findSources, learnTarget } from "../../stored/state/sources.ts"
 import { checkShare, endShare, forgetShares } from "./shares.ts";
 import { StagingDirectory } from "../inode_builder/staging_directory.ts";
 
+const ONLY_ADDS = "the old volume has changed since the last restore, and a repeat only adds: " +
+  "what was deleted or renamed there stays here too. For an exact copy, restore onto a new volume";
+
 /**
  * Whether a pack was reclaimed, rather than lost or still stored. `isGone` alone cannot decide
  * that, because the last restore point may still contain the record of a reclaimed pack.
@@ -123,7 +126,10 @@ export async function restore(
     ? await Recovery.begin(env, request, foreign.length > 0)
     : null;
   const reading = { env, sources, tell, mayThaw: request.thaw === true && !request.dryRun };
-  using consulted = await planPaths(reading, paths, request, recovery?.ownEras);
+  // Taking the whole volume back is the cure for an intrusion or a wrong `chmod -R`, so it must not
+  // keep the rights that these have left.
+  const planning = recovery === null ? request : { ...request, oldPermissions: true };
+  using consulted = await planPaths(reading, paths, planning, recovery?.ownEras);
   const { inventory, result: { plan, pointTime } } = consulted;
   requireInPlan(plan, first);
   const division = share && JSON.stringify([plan.divide(share.of), share.of, to]);
@@ -134,7 +140,9 @@ export async function restore(
   // the hard links of its files that lie in other nodes' shares.
   const planned = share ? 0 : amount.files;
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
-  if (archive !== null) await noteListings(archive, foreign, digests);
+  if (archive !== null && await noteListings(archive, foreign, digests)) {
+    tell({ kind: "note", path: null, message: ONLY_ADDS });
+  }
   const journal = await recovery?.openJournal(inventory) ?? null;
   const isNewVolume = isAll &&
     await archive?.home.get("partial") === true;

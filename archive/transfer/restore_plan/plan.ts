@@ -96,6 +96,12 @@ export interface FileOfEra extends PlannedFile {
   readonly era: number;
 }
 
+interface Origin {
+  readonly path: string;
+  readonly era: number;
+  readonly ino: number;
+}
+
 interface PlanRow {
   id: number;
   path: string;
@@ -150,7 +156,9 @@ export class RestorePlan {
         provisional INT, inode TEXT, bytes REAL, share INT DEFAULT ${JOINT}, taken INT DEFAULT 0,
         walkedFor INT, ino INT, unfinished INT DEFAULT 0, made INT, era INT, item TEXT);
       CREATE INDEX plan_by_inode ON plan (inode);
-      CREATE INDEX plan_by_parent ON plan (up, isDir)`);
+      CREATE INDEX plan_by_parent ON plan (up, isDir);
+      CREATE TABLE plan_origins (path TEXT, era INT, ino INT, PRIMARY KEY (path, era, ino))
+        WITHOUT ROWID`);
   }
 
   /** Returns the number of paths and bytes in a share. Call it before the work begins. */
@@ -204,10 +212,10 @@ export class RestorePlan {
       return true;
     };
     // Nearly every path is new, so it is not looked up first.
-    if (insert(null, item)) return true;
-    const had = this.#find(path)!;
-    if (had.isDir !== +isDir) return false;
-    if (item === null) return true;
+    const had = insert(null, item) ? null : this.#find(path)!;
+    if (had !== null && had.isDir !== +isDir) return false;
+    if (item !== null && isDir) this.#addOrigin(path, era, item.record);
+    if (had === null || item === null) return true;
     if (!had.provisional) {
       if (isDir && had.item) this.#merge(had, era, item.record);
       return true;
@@ -222,16 +230,41 @@ export class RestorePlan {
     // A restore keeps the crtime. So a later era has this very directory, and knows its rights best.
     if (row.era !== era && `${had.record.crtime}` === `${other.crtime}`) return;
     const record = merging(had.record, other);
-    if (record === had.record) return;
-    this.tables.run(
-      "UPDATE plan SET item = ? WHERE id = ?",
-      encodeItem({ ...had, record }),
-      row.id,
-    );
+    if (record !== had.record) this.setRecord(unescaped(row.path), record);
+  }
+
+  /** Replaces the record of a directory that has one. */
+  setRecord(path: string, record: InodeRecord): void {
+    const item = encodeItem({ ...this.itemAt(path)!, record });
+    this.tables.run("UPDATE plan SET item = ? WHERE path = ?", item, escaped(path));
+  }
+
+  #addOrigin(path: string, era: number, { ino }: InodeRecord): void {
+    this.tables.run("REPLACE INTO plan_origins VALUES (?, ?, ?)", escaped(path), era, ino);
+  }
+
+  /**
+   * Yields the archived directories whose files go to each path, parents first. Only the root can
+   * lack an item.
+   */
+  *origins(): Generator<Origin> {
+    const sql = `SELECT * FROM plan_origins WHERE (path, era, ino) > (?, ?, ?)
+      ORDER BY path, era, ino LIMIT ${PAGE_ROWS}`;
+    for (let last: Origin | undefined = { path: "", era: -1, ino: 0 }; last !== undefined;) {
+      const rows: Origin[] = this.tables.all(sql, last.path, last.era, last.ino);
+      yield* rows.map((row) => ({ ...row, path: unescaped(row.path) }));
+      last = rows.at(-1);
+    }
   }
 
   /** Notes the root of a restore point that gives some paths. That root is not itself restored. */
-  addRootAbove(root: InodeRecord): void {
+  addRootAbove(era: number, root: InodeRecord): void {
+    this.#addOrigin("", era, root);
+    this.addRootBarrier(root);
+  }
+
+  /** Adds a state of the root to `rootLine`. */
+  addRootBarrier(root: InodeRecord): void {
     const rights = rightsOf(root);
     this.#rootsAbove.set(JSON.stringify(rights), rights);
   }

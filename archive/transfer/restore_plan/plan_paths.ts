@@ -10,6 +10,7 @@ import type { Point } from "../history/history.ts";
 import type { Inventory, InventoryInput } from "../history/inventory.ts";
 import { LateHistories } from "../history/late_history.ts";
 import { consult, type InventoryResult } from "../history/load.ts";
+import { closeAsLater } from "./closed_later.ts";
 import { RestorePlan } from "./plan.ts";
 import { type OwnEras, planInode, type PlanOptions, planPath } from "./planner.ts";
 import type { RestoreRequest } from "../history/results.ts";
@@ -70,7 +71,7 @@ async function planAll(
 export function planPaths(
   reading: InventoryInput,
   paths: readonly string[],
-  request: Pick<RestoreRequest, "at" | "from" | "lastStates" | "spellings">,
+  request: Pick<RestoreRequest, "at" | "from" | "lastStates" | "spellings" | "oldPermissions">,
   findOwnEras?: (inventory: Inventory) => Promise<OwnEras | undefined>,
 ): Promise<InventoryResult<{ plan: RestorePlan; pointTime: number | null }>> {
   const { env } = reading;
@@ -82,6 +83,11 @@ export function planPaths(
     const plan = new RestorePlan(inventory.tables), late = new LateHistories(inventory, tell);
     const ownEras = await findOwnEras?.(inventory);
     const options = { inventory, plan, late, ownEras, at: request.at, tell, pause };
-    return { plan, pointTime: await planAll(options, paths, env.zone, request) };
+    const pointTime = await planAll(options, paths, env.zone, request);
+    // The newest state of everything already has the last rights.
+    if (request.at !== undefined || paths.some((path) => path !== "")) {
+      await closeAsLater(options, request.oldPermissions === true);
+    }
+    return { plan, pointTime };
   });
 }

@@ -217,7 +217,7 @@ class EraPlanner {
       if (record && isDirectory(record)) plan.add(dir, this.era, { record, pieces: [] }, false);
     }
     const root = this.#find("")?.record;
-    if (root && this.path !== "") plan.addRootAbove(root);
+    if (root && this.path !== "") plan.addRootAbove(this.era, root);
   }
 
   /**

@@ -39,7 +39,8 @@ async function restoreBeside(world: World, dice: Dice, { project, time, lines }:
   if (!isKept()) return world.history.count(EXPIRED);
   const isRestored = await world.administerTargets(
     dice,
-    `scoutfs archive restore --at ${at} --to /mnt/vol/then ${project.path}; sync -f /mnt/vol`,
+    `scoutfs archive restore --at ${at} --old-permissions --to /mnt/vol/then ${project.path}
+    sync -f /mnt/vol`,
   ).then(() => true, (e) => isKept() ? Promise.reject(e) : false);
   if (isRestored && isKept()) {
     // The restore makes it for root alone.

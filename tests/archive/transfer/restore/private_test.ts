@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { deletedPaths } from "../../../../archive/service/query/missing.ts";
+import { adopt } from "../../../../archive/transfer/restore/adopt.ts";
+import { restore } from "../../../../archive/transfer/restore/restore.ts";
 import { Place } from "../export/place.ts";
 import { Scene } from "./scene.ts";
 
@@ -67,6 +69,97 @@ Deno.test("files that were deleted at different times get the narrowest director
   assert.equal(s.edit("new/d").mode & 0o777, 0o700);
 });
 
+const modeOf = (s: Scene, path: string) => s.edit(path).mode & 0o777;
+
+/** Deletes `d/sub/f`, and then records `change`. Returns a time at which the file existed. */
+async function changedLater(change: (s: Scene) => void): Promise<[Scene, number]> {
+  const s = await archived({}), at = s.now;
+  s.remove("d/sub/f");
+  await s.run();
+  change(s);
+  await s.run();
+  return [s, at];
+}
+
+Deno.test("a directory that was closed and then deleted comes back closed", async () => {
+  const [s] = await changedLater((s) => chmod(s, "d", 0o700));
+  s.remove("d/sub", "d");
+  await s.run();
+  assert.deepEqual(await s.restore({ paths: ["d/sub/f"] }), []);
+  assert.deepEqual([modeOf(s, "d"), modeOf(s, "d/sub")], [0o700, 0o755]);
+  assert.deepEqual(await s.restore({ paths: ["d"] }), []);
+});
+
+Deno.test("a directory that got other rights takes its old files, and lends a copy its rights", async () => {
+  const later = { uid: 7, gid: 8, mode: 0o42750 };
+  const [s, at] = await changedLater((s) => Object.assign(s.edit("d"), later));
+  assert.deepEqual(await s.restore({ paths: ["d/sub/f"] }), []);
+  for (const [to, what] of Object.entries({ one: { paths: ["d/sub/f"] }, all: { all: true } })) {
+    assert.deepEqual(await s.restore({ ...what, at, to }), []);
+    assert.partialDeepStrictEqual(s.edit(`${to}/d`), later);
+  }
+});
+
+Deno.test("a directory that was moved into a closed one is closed at its old path only", async () => {
+  const [s, at] = await changedLater((s) => {
+    s.move("d", "open/d");
+    chmod(s, "open", 0o700);
+  });
+  assert.deepEqual(await s.restore({ paths: ["d/sub/f"] }), []);
+  assert.deepEqual([modeOf(s, "d"), modeOf(s, "d/sub")], [0o700, 0o755]);
+  assert.deepEqual(await s.restore({ paths: ["open/d/sub/f"], at, to: "new" }), []);
+  assert.deepEqual([modeOf(s, "new/open"), modeOf(s, "new/open/d")], [0o700, 0o755]);
+});
+
+Deno.test("an open directory that took the name of a closed one gets no old files", async () => {
+  const [s] = await changedLater((s) => chmod(s, "d", 0o700));
+  s.remove("d/sub", "d");
+  s.put("d/other", "x");
+  await s.run();
+  assert.deepEqual(await s.restore({ paths: ["d/sub/f"] }), ["differs d"]);
+});
+
+Deno.test("restore --all --at into the root, and --old-permissions, bring back the old modes", async () => {
+  const [s, at] = await changedLater((s) => ["", "d", "d/sub"].forEach((d) => chmod(s, d, 0)));
+  assert.deepEqual(await s.restore({ paths: ["d"], at, to: "new", oldPermissions: true }), []);
+  assert.deepEqual([modeOf(s, "new/d"), modeOf(s, "new/d/sub")], [0o755, 0o755]);
+  s.lose();
+  const notes: string[] = [];
+  await restore(s.env(), { all: true, at }, ({ message }) => notes.push(message));
+  assert.deepEqual([s.disk.get(1).mode & 0o777, modeOf(s, "d")], [0o755, 0o755]);
+  assert.match(notes.join("\n"), /4 directories .* closed later.* open again/);
+});
+
+Deno.test("a repeated recovery refuses a directory that the old volume has closed since", async () => {
+  for (const dir of ["d", ""]) {
+    const s = await archived({}), old = s.disk, spare = s.disk = s.newDisk();
+    await s.restore();
+    s.disk = old;
+    chmod(s, dir, 0o700);
+    for (const path of ["d/later", "d/sub/later"]) s.put(path, "x");
+    await s.run();
+    s.disk = spare;
+    await assert.rejects(adopt(s.env()), /restore --all` on a new volume/);
+    const told: string[] = [];
+    await restore(s.env(), { all: true }, (e) => told.push(`${e.kind} ${e.path}: ${e.message}`))
+      .catch((e) => told.push(e.message));
+    assert.match(told.join("\n"), /^(differs d|the volume's root): it lets in more people/m);
+    assert.match(told.join("\n"), /deleted or renamed .* stays/);
+    const later = () => s.disk.tree().keys().filter((path) => path.endsWith("later")).toArray();
+    assert.deepEqual(later(), []);
+    chmod(s, dir, 0o700);
+    assert.deepEqual([await s.restore(), later().length], [[], 2]);
+  }
+});
+
+Deno.test("a repeated recovery accepts directories that users have opened since", async () => {
+  const s = await archived({ "": 0o750, d: 0o700 });
+  s.lose();
+  await s.restore();
+  for (const dir of ["", "d"]) chmod(s, dir, 0o755);
+  assert.deepEqual(await s.restore(), []);
+});
+
 const exportTest = (name: string, fn: (place: Place) => Promise<void>) =>
   Deno.test(`export: ${name}`, { ignore: Deno.uid() !== 0 }, async () => {
     using place = new Place();
@@ -95,6 +188,17 @@ exportTest("the destination is closed like the root and its ancestors", async (p
       place.sh("rmdir out");
       assert.deepEqual(await place.export(s.env(), "directory", { paths, above }), []);
       assert.equal(place.sh("stat -c %a out"), "700\n");
+    }
+  }
+});
+
+exportTest("a directory or a root that was closed later is closed", async (place) => {
+  for (const dir of ["d", ""]) {
+    for (const paths of [[], ["d/sub/f"]]) {
+      const [s, at] = await changedLater((s) => chmod(s, dir, 0o700));
+      place.sh("rm -rf out");
+      assert.deepEqual(await place.export(s.env(), "directory", { paths, at }), []);
+      assert.equal(place.sh(`stat -c %a out/${dir} out/d/sub`), "700\n755\n");
     }
   }
 });

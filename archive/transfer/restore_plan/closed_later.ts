@@ -1,0 +1,81 @@
+/**
+ * Narrows the directories of a plan by their barriers (history/barriers.ts), so that a restore or
+ * an export from an old point does not open what was closed afterwards. plan_paths.ts calls it when
+ * the plan is complete.
+ *
+ * Invariant: a directory keeps its archived rights unless they let in somebody whom a barrier keeps
+ * out. So below a directory that has been narrowed, the others usually stay as they were.
+ */
+
+import { ACCESS_ACL, type InodeRecord } from "../../stored/catalog/record.ts";
+import { exposureOf, isOpenToAll, type Line, narrowed } from "../../stored/state/exposure.ts";
+import { rightsOf } from "../../stored/state/rights.ts";
+import { Barriers, type DirectoryBarriers, type LastState } from "../history/barriers.ts";
+import { namesOf } from "../history/paths.ts";
+import type { RestorePlan } from "./plan.ts";
+import type { PlanOptions } from "./planner.ts";
+
+const isClosed = ({ rights }: LastState): boolean => rights !== null && !isOpenToAll(rights);
+
+function withRightsOf(dir: InodeRecord, { mode, uid, gid, xattrs }: InodeRecord): InodeRecord {
+  const others = dir.xattrs.filter(([name]) => name !== ACCESS_ACL);
+  const acl = xattrs.filter(([name]) => name === ACCESS_ACL);
+  return { ...dir, mode, uid, gid, xattrs: [...others, ...acl] };
+}
+
+/** Returns `dir` itself if it exposes nothing. `line` holds the planned directories above it. */
+function behind({ own, above }: DirectoryBarriers, dir: InodeRecord, line: Line): InodeRecord {
+  for (const { record: later } of own) {
+    const source = [rightsOf(later)];
+    if (exposureOf(source, [rightsOf(dir)]) === null) continue;
+    // Prefer the later rights to narrower ones, which the directory in the volume would not meet.
+    // But give nothing to a stranger who has only taken the name. A restore keeps the crtime.
+    const isHeir = later.uid === dir.uid || `${later.crtime}` === `${dir.crtime}`;
+    dir = isHeir
+      ? narrowed(withRightsOf(dir, later), [rightsOf(dir)], [])
+      : narrowed(dir, source, []);
+  }
+  return narrowed(dir, [...above.map(({ record }) => rightsOf(record)), rightsOf(dir)], line);
+}
+
+/** Leaves out the directories without a record, since an existing one of those is not checked. */
+function lineAbove(plan: RestorePlan, path: string): Line {
+  if (path === "") return [];
+  const names = namesOf(path);
+  const between = names.slice(1).flatMap((_, i) =>
+    plan.itemAt(names.slice(0, i + 1).join("/")) ?? []
+  );
+  return [...plan.rootLine, ...between.map(({ record }) => rightsOf(record))];
+}
+
+/**
+ * Narrows the plan, and tells of that in one note. With `keepsRights`, it only tells which
+ * directories are opened again.
+ */
+export async function closeAsLater(options: PlanOptions, keepsRights: boolean): Promise<void> {
+  const { inventory: { history }, plan, tell, pause } = options, barriers = new Barriers(history);
+  let count = 0, first: string | undefined, last: string | undefined;
+  for (const { path, era, ino } of plan.origins()) {
+    await pause();
+    const all = barriers.of(history.points.eras.get(era)!.last, ino);
+    const closed = { own: all.own.filter(isClosed), above: all.above.filter(isClosed) };
+    if (closed.own.length + closed.above.length === 0) continue;
+    const item = plan.itemAt(path);
+    if (item === null) {
+      for (const { record } of closed.own) plan.addRootBarrier(record);
+      continue;
+    }
+    const record = behind(closed, item.record, lineAbove(plan, path));
+    if (record === item.record) continue;
+    if (!keepsRights) plan.setRecord(path, record);
+    if (path !== last) count++;
+    first ??= path;
+    last = path;
+  }
+  if (first === undefined) return;
+  const which = count === 1 ? "it was" : `it is the first of ${count} directories that were`;
+  const outcome = keepsRights
+    ? "what is restored has the old rights, and so is open again"
+    : "what is written is closed as far. `restore --old-permissions` leaves it open";
+  tell({ kind: "note", path: first, message: `${which} closed later: ${outcome}` });
+}
