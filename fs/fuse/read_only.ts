@@ -153,6 +153,11 @@ class Handlers {
     return guard === null || guard({ uid, gids: [gid, ...await groupsOf(pid)] }, wanted);
   }
 
+  async #mayOpen({ node, uid, gid, pid }: FuseRequest): Promise<boolean> {
+    await this.tree.refresh();
+    return this.tree.mayOpen(node, { uid, gids: [gid, ...await groupsOf(pid)] });
+  }
+
   #nameSecIn(dir: number): number {
     return dir === abi.ROOT_NODE ? ROOT_NAME_SEC : this.tree.guardOf(dir) === null ? NAME_SEC : 0;
   }
@@ -160,6 +165,7 @@ class Handlers {
   #addFiles(): void {
     const { table, tree } = this;
     table[abi.OPEN] = async (req) => {
+      if (req.uid !== 0 && !await req.cancel.unless(this.#mayOpen(req))) return -EACCES;
       const file = await req.cancel.unless(tree.open(req.node, req.uid));
       return this.#putOpen(req, this.#files, file, abi.FOPEN_KEEP_CACHE);
     };

@@ -8,7 +8,7 @@
  * - Only the root's entries and the targets of symbolic links may change. The kernel caches
  *   everything else.
  * - The kernel checks permissions, using the owners, modes and ACLs that the tree reports. A
- *   directory's `Guard` can only keep out further users.
+ *   directory's `Guard`, and `mayOpen`, can only keep out further users.
  */
 
 export type NodeTime = readonly [sec: number, nsec: number];
@@ -46,17 +46,21 @@ export interface TreeFile {
   seek(offset: number, wanted: "data" | "hole"): Promise<number | null>;
 }
 
+export interface User {
+  readonly uid: number;
+  readonly gids: readonly number[];
+}
+
 /** Decides whether a user may look up names in a directory, or list it. */
-export type Guard = (
-  user: { readonly uid: number; readonly gids: readonly number[] },
-  wanted: "search" | "list",
-) => boolean;
+export type Guard = (user: User, wanted: "search" | "list") => boolean;
 
 export interface ReadOnlyTree {
   /** Brings the guards up to date, if that is due. It waits only briefly. */
   refresh(): Promise<void>;
   /** Returns null if the directory's permissions are all that counts. The result can change. */
   guardOf(dir: number): Guard | null;
+  /** False if a user whom the file's permissions let in must be kept out. The result can change. */
+  mayOpen(file: number, user: User): boolean;
   attributes(node: number): NodeAttributes;
   lookup(dir: number, name: string): NodeAttributes | null | Promise<NodeAttributes | null>;
   readLink(node: number): Promise<string>;

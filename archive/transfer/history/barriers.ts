@@ -4,12 +4,13 @@
  *
  * The *barriers* of a directory are its last state, the last states of the directories that held it
  * last, and those of a directory that took its path after it was deleted or the volume was lost.
- * A user must pass all of them, as well as the permissions in the restore point.
+ * A user must pass all of them, as well as the permissions in the restore point. The mounted past
+ * treats files likewise.
  */
 
+import { S_IFMT } from "../../../format/linux.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { isUnfinished } from "../../stored/index/inodes.ts";
-import { isDirectory } from "../../stored/state/inodes.ts";
 import {
   mayList,
   maySearch,
@@ -19,13 +20,13 @@ import {
 } from "../../stored/state/rights.ts";
 import type { History, Point } from "./history.ts";
 
-/** A directory in a restore point. */
+/** An inode in a restore point. */
 interface Place {
   readonly point: Point;
   readonly ino: number;
 }
 
-/** A directory in the last restore point that has it. */
+/** An inode in the last restore point that has it. */
 export interface LastState {
   readonly point: Point;
   readonly record: InodeRecord;
@@ -64,13 +65,18 @@ export class Barriers {
 
   /** The directory `ino` must exist at the point. */
   of(point: Point, ino: number): DirectoryBarriers {
-    const own = this.#closure([{ point, ino }], ({ successors }) => successors);
+    const own = this.lastStatesOf(point, ino);
     const parentOf = ({ parent }: LastState) => parent === null ? [] : [parent];
     const above = this.#closure(
       own.flatMap(parentOf),
       (dir) => [...parentOf(dir), ...dir.successors],
     );
     return { own, above };
+  }
+
+  /** Returns the last states of an inode of the point, and of its successors. */
+  lastStatesOf(point: Point, ino: number): LastState[] {
+    return this.#closure([{ point, ino }], ({ successors }) => successors);
   }
 
   #closure(starts: readonly Place[], next: (dir: LastState) => readonly Place[]): LastState[] {
@@ -102,8 +108,8 @@ export class Barriers {
   }
 
   /**
-   * Returns the directory that had the path last in the same era, and the first one in each later
-   * era. The latter is the restored directory, which may have been renamed since.
+   * Returns the inode of the same type that had the path last in the same era, and the first one in
+   * each later era. The latter is the restored inode, which may have been renamed since.
    */
   #successorsOf(last: Point, record: InodeRecord): Place[] {
     const { history, history: { points } } = this;
@@ -115,7 +121,7 @@ export class Barriers {
           .map(({ ino, until }) => ({ ino, point: points.at(Math.min(until - 1, span.last.nr))! }));
         const isOne = ({ point, ino }: Place) => {
           const found = history.recordAt(point, ino);
-          return found !== null && isDirectory(found);
+          return found !== null && ((found.mode ^ record.mode) & S_IFMT) === 0;
         };
         return (era === last.era ? later.findLast(isOne) : later.find(isOne)) ?? [];
       },

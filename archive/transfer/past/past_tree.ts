@@ -16,6 +16,7 @@ import type {
   ReadOnlyTree,
   TreeEntry,
   TreeFile,
+  User,
 } from "../../../fs/io/read_only_tree.ts";
 import type { ReadingEnv } from "../../base/env.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
@@ -118,6 +119,13 @@ export class PastTree implements ReadOnlyTree, Disposable {
       guards.set(dir, this.#read(dir, (view, point, ino) => view.guardOf(point, ino)));
     }
     return guards.get(dir)!;
+  }
+
+  mayOpen(node: number, user: User): boolean {
+    return this.#read(
+      node,
+      (view, point, ino) => view.mayStillRead(user, point, view.recordAt(point, ino)),
+    );
   }
 
   attributes(node: number): NodeAttributes {

@@ -12,12 +12,12 @@ import { HOME_NAME } from "../../../format/archive_names.ts";
 import { ROOT_INO } from "../../../format/constants.ts";
 import { ESTALE } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { Guard } from "../../../fs/io/read_only_tree.ts";
+import type { Guard, User } from "../../../fs/io/read_only_tree.ts";
 import type { InodeRecord } from "../../stored/catalog/record.ts";
 import type { CatalogIndex } from "../../stored/index/catalog_index.ts";
 import { isUnfinished, type NameSpan } from "../../stored/index/inodes.ts";
 import { isOpenToAll } from "../../stored/state/exposure.ts";
-import { type Rights, rightsOf } from "../../stored/state/rights.ts";
+import { mayRead, type Rights, rightsOf } from "../../stored/state/rights.ts";
 import { Barriers, type LastState, passes } from "../history/barriers.ts";
 import type { Point } from "../history/history.ts";
 import type { Inventory } from "../history/inventory.ts";
@@ -103,6 +103,23 @@ export class View implements Disposable {
     const isSame = barriers.own.every((one) => isAsThen(one, true)) &&
       barriers.above.every((one) => isAsThen(one, false));
     return isSame ? null : (user, wanted) => passes(user, barriers, wanted);
+  }
+
+  /**
+   * Whether the user can read the file as it was last, by one of its last names. What has not
+   * changed since the point is left to the kernel and to the guard of the file's directory.
+   */
+  mayStillRead(user: User, point: Point, file: InodeRecord): boolean {
+    const { history } = this.inventory, parents = new Set(file.links.map(([parent]) => parent));
+    return this.#barriers.lastStatesOf(point, file.ino).every(({ point: last, record, rights }) => {
+      const isAsThen = rights === null || isDeepStrictEqual(rights, rightsOf(file));
+      return (isAsThen || mayRead(user, rights)) &&
+        record.links.some(([dir]) =>
+          last.era === point.era && parents.has(dir) ||
+          history.recordAt(last, dir) !== null &&
+            passes(user, this.#barriers.of(last, dir), "search")
+        );
+    });
   }
 
   child(point: Point, dir: number, name: string): InodeRecord | null {
