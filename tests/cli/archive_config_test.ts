@@ -114,7 +114,9 @@ adminTest(
   refused 'catalog.keep was shortened' archive reclaim
   down; scoutfs mkfs -f -A -Q 0,127.0.0.1,${freePort()} $META $DATA; up
   archive restore --all; archive adopt; archive run --once
-  refused 'catalog.keep was shortened' archive reclaim
+  mv nas away; mkdir nas; start_agent; eventually 'grep -q "is the keeper" agent.log'; sleep 3
+  stop_agent; rmdir nas; mv away nas
+  refused 'catalog.keep was shortened from 365[0-9]d' archive reclaim
   archive reclaim --shorten-keep; archive reclaim
   down`,
 );

@@ -116,6 +116,8 @@ export interface HomeValues {
 
   /** The `catalog.keep` below which nothing is reclaimed unasked (reclaim/shortened_keep.ts). */
   "reclaim.keep": number;
+  /** Set once the periods in the stored configurations need no longer be compared with it. */
+  "reclaim.keep.accepted": true;
   /** When the keeper last reclaimed. */
   "reclaim.at": number;
   /** When the keeper is to resume reclaiming, for the packs that it postponed. */

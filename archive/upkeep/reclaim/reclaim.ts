@@ -73,7 +73,7 @@ import { markMissing, NewestCopies } from "../verify/reconcile.ts";
 import { Gate, type OnRefusedRemoval } from "./gate.ts";
 import { Unneeded } from "./unneeded.ts";
 import { repack } from "./repack.ts";
-import { acceptKeep, shortenedKeep } from "./shortened_keep.ts";
+import { acceptKeep, noteLongerKeep, shortenedKeep } from "./shortened_keep.ts";
 import { orderThaw } from "../../transfer/read/thaw.ts";
 import { type InventoryPack, PackInventory } from "../../stored/copies/inventory.ts";
 import { unreadableCatalog } from "../../stored/catalog/advice.ts";
@@ -172,12 +172,13 @@ const revived = (stored: readonly StoredProblem[] = []): Problem[] =>
  */
 export async function reclaimIfDue(archive: Archive, term?: Term): Promise<Problem[]> {
   const { home, policy: { reclaim: { everyMs } } } = archive;
+  // Note the period even while reclaiming is off, since one edit may turn it on and shorten `keep`.
+  await noteLongerKeep(archive);
+  if (everyMs === null) return [];
   // A target that fails has an alert of its own, and a pass that is due meets the failure again.
   const shortened = await shortenedKeep(archive).catch(rethrowIfFatal);
-  // Note the period even while reclaiming is off, since one edit may turn it on and shorten `keep`.
-  if (shortened === null) await acceptKeep(archive);
-  if (everyMs === null) return [];
   if (typeof shortened === "string") return [problem("catalog.keep", "catalog", shortened)];
+  if (shortened === null) await acceptKeep(archive);
   const standing = async () => revived((await home.get("reclaim.audit"))?.problems);
   await passIfDue(archive, everyMs, { term, audits: (await standing()).length > 0 });
   return await standing();

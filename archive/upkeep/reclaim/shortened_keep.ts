@@ -8,20 +8,35 @@
 
 import { keepMsIn } from "../../base/policy/portable.ts";
 import { timeText } from "../../base/policy/times.ts";
+import { DAY_MS } from "../../base/policy/units.ts";
 import { CONFIGURATIONS } from "../../stored/state/configurations.ts";
 import type { Archive } from "../../stored/state/home.ts";
+import { requireOwned } from "../../stored/state/ownership.ts";
 
 /** Notes this configuration's `catalog.keep` as the one that the administrator wants. */
 export async function acceptKeep({ home, policy: { catalog } }: Archive): Promise<void> {
   if (await home.get("reclaim.keep") !== catalog.keepMs) {
     await home.set("reclaim.keep", catalog.keepMs);
   }
+  if (await home.get("reclaim.keep.accepted") === null) {
+    await home.set("reclaim.keep.accepted", true);
+  }
+}
+
+/** Raises the noted period to this configuration's. It contacts no target, and accepts nothing. */
+export async function noteLongerKeep({ home, policy: { catalog } }: Archive): Promise<void> {
+  if (catalog.keepMs > (await home.get("reclaim.keep") ?? 0)) {
+    await home.set("reclaim.keep", catalog.keepMs);
+  }
 }
 
 /** Returns the longest `catalog.keep` among the configurations that the targets hold, or 0. */
-async function longestStoredKeep({ policy, targets }: Archive): Promise<number> {
+async function longestStoredKeep(archive: Archive): Promise<number> {
   let longest = 0;
-  for (const target of policy.catalog.targets.map((name) => targets.get(name)!)) {
+  for (const name of archive.policy.catalog.targets) {
+    // A directory that is not mounted would list no configuration.
+    await requireOwned(archive, name);
+    const target = archive.targets.get(name)!;
     for (const nr of await CONFIGURATIONS.numbers(target)) {
       const stored = await CONFIGURATIONS.find(target, nr);
       longest = Math.max(longest, (stored && keepMsIn(stored.text)) ?? 0);
@@ -32,12 +47,15 @@ async function longestStoredKeep({ policy, targets }: Archive): Promise<number> 
 
 /**
  * Returns the refusal if `catalog.keep` is shorter than the noted period, and otherwise null. A
- * volume that was recovered, or never had a keeper, has noted none, so the targets are asked.
+ * volume that was recovered, or had no keeper, can have missed a longer period. So the targets are
+ * asked too, until a period has been accepted.
  */
 export async function shortenedKeep(archive: Archive): Promise<string | null> {
   const { home, policy: { catalog: { keepMs } }, clock, zone } = archive;
-  if (keepMs >= (await home.get("reclaim.keep") ?? await longestStoredKeep(archive))) return null;
-  const cut = timeText(clock.now() - keepMs, zone);
-  return "catalog.keep was shortened, so nothing is reclaimed: set it back, or to give up the " +
-    `restore points before ${cut}, run \`scoutfs archive reclaim --shorten-keep\` once`;
+  const stored = await home.get("reclaim.keep.accepted") ? 0 : await longestStoredKeep(archive);
+  const before = Math.max(await home.get("reclaim.keep") ?? 0, stored);
+  if (keepMs >= before) return null;
+  const cut = timeText(clock.now() - keepMs, zone), days = Math.ceil(before / DAY_MS);
+  return `catalog.keep was shortened from ${days}d, so nothing is reclaimed: set it back, or to give ` +
+    `up the restore points before ${cut}, run \`scoutfs archive reclaim --shorten-keep\` once`;
 }
