@@ -307,7 +307,9 @@ export class TreeWriter {
   /** Says why the existing entry at `path` cannot stand for the archived file, or returns null. */
   #differenceAt(path: string, stat: Stat, record: InodeRecord): string | null {
     if (!isSame(stat, record) || this.#isOfTwin(path)) return NAME_TAKEN;
-    if (record.target !== undefined) return null;
+    // A filesystem that shows the private staging directory as open keeps no modes, so a new file
+    // would get the same rights.
+    if (record.target !== undefined || (this.#stagingStat.mode & 0o077) !== 0) return null;
     const found = this.#parentOf(path).rightsOf(nameOf(path), stat), archived = rightsOf(record);
     if (!isWider(found, archived, this.#stagingStat.uid)) return null;
     return `it lets in more people than the archived file (${rightsText(archived)}): ` +

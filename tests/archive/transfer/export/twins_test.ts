@@ -53,3 +53,20 @@ testUnless(
     assert.equal(place.said.filter((line) => /not exported: File exists/.test(line)).length, 512);
   },
 );
+
+testUnless(
+  whyNoLoops(),
+  "export: a repeat accepts files that cannot keep their modes",
+  async () => {
+    using place = new Place();
+    using _usb = mountExfat(place);
+    const s = await Scene.begin();
+    s.put("d/f", "archived");
+    await s.run();
+    for (const _run of [1, 2]) {
+      const problems = await place.export(s.env(), "directory", { to: `${place.dir}/usb/out` });
+      assert.deepEqual(problems.filter((line) => line.startsWith("differs")), []);
+      assert.equal(place.sh("cd usb/out; sha256sum -c ../../sums"), "d/f: OK\n");
+    }
+  },
+);
