@@ -111,7 +111,10 @@ export class View implements Disposable {
    */
   mayStillRead(user: User, point: Point, file: InodeRecord): boolean {
     const { history } = this.inventory, parents = new Set(file.links.map(([parent]) => parent));
-    return this.#barriers.lastStatesOf(point, file.ino).every(({ point: last, record, rights }) => {
+    // Another file that has taken the name does not shut the owner out of her own.
+    const states = this.#barriers.lastStatesOf(point, file.ino)
+      .filter(({ record }) => user.uid !== file.uid || record.ino === file.ino);
+    return states.every(({ point: last, record, rights }) => {
       const isAsThen = rights === null || isDeepStrictEqual(rights, rightsOf(file));
       return (isAsThen || mayRead(user, rights)) &&
         record.links.some(([dir]) =>

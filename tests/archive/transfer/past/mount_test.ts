@@ -186,16 +186,16 @@ adminTest(
   String.raw`
   ${WORDS}
   chmod 755 .; configure nas; archive init; mkdir -m700 $MNT/closed; mkdir $MNT/d; cd $MNT/d
-  for f in chmodded moved saved gone linked open deleted; do echo $f >$f; done
+  for f in chmodded moved saved gone linked open deleted hers; do echo $f >$f; done; chown 1234 hers
   cp /usr/bin/true program; chmod 711 program; cd - >/dev/null; archive run --once >/dev/null
   (cd $MNT/d; chgrp 77 chmodded; chmod 640 chmodded gone; mv moved linked ../closed
-    ln ../closed/linked ..; echo new >new; mv new saved; rm deleted)
+    ln ../closed/linked ..; echo new >new; mv new saved; rm deleted; install -m600 open new; mv new hers)
   archive run --once >/dev/null; chmod 600 $MNT/d/saved; rm $MNT/d/gone; archive run --once >/dev/null
   start_past; then=past/$(ls past | head -1)/d
   # Others have just filled the kernel's caches.
   cat $then/* >/dev/null; is $(setpriv --reuid=55 --regid=55 --groups=77 cat $then/chmodded) chmodded
   for f in chmodded moved saved gone; do has "$(as_user cat $then/$f 2>&1 || true)" 'Permission denied'; done
-  for f in linked open deleted; do is $(as_user cat $then/$f) $f; done
+  for f in linked open deleted hers; do is $(as_user cat $then/$f) $f; done
   as_user $then/program
   stop_past
   `,
