@@ -329,6 +329,7 @@ function exportCommand(c: Command, perform: Perform): void {
     .option("--at <time>", 'as it was then: "2026-03-01 14:00", "2h ago"')
     .option("--from <target>", "read from this target only")
     .option("--thaw", "thaw the cold packs that are needed; this is billed")
+    .option("--old-permissions", "do not close the directories that were closed later")
     .option("--spool <directory>", "for temporary files, in place of the configured spool")
     .option(...DRY_RUN)
     .action((paths, o) => {

@@ -31,6 +31,7 @@ interface ExportOptions extends DryRun, ListOption {
   readonly at?: string;
   readonly from?: string;
   readonly thaw?: boolean;
+  readonly oldPermissions?: boolean;
   readonly spool?: string;
 }
 
@@ -135,6 +136,7 @@ export async function exportTo(
     at,
     from,
     thaw,
+    oldPermissions: options.oldPermissions,
     checksums: sums?.write,
     approve: (newest: ExportedPoint | null) => check(newest, "before writing"),
     above: {

@@ -20,7 +20,8 @@ import { ChecksumList, type ExportSink } from "./streams.ts";
 import { TarWriter } from "./tar_writer.ts";
 import { TreeWriter } from "./tree_writer.ts";
 
-export interface ExportRequest extends Pick<RestoreRequest, "at" | "from" | "thaw" | "spellings"> {
+export interface ExportRequest
+  extends Pick<RestoreRequest, "at" | "from" | "thaw" | "spellings" | "oldPermissions"> {
   /** Relative to the volume's root. An empty list means everything. */
   readonly paths: readonly string[];
   /** A directory, or the sink for a tar stream. Null in a dry run. */

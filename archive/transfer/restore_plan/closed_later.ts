@@ -62,7 +62,7 @@ export async function closeAsLater(options: PlanOptions, keepsRights: boolean): 
     if (closed.own.length + closed.above.length === 0) continue;
     const item = plan.itemAt(path);
     if (item === null) {
-      for (const { record } of closed.own) plan.addRootBarrier(record);
+      for (const { record } of keepsRights ? [] : closed.own) plan.addRootBarrier(record);
       continue;
     }
     const record = behind(closed, item.record, lineAbove(plan, path));
@@ -76,6 +76,6 @@ export async function closeAsLater(options: PlanOptions, keepsRights: boolean): 
   const which = count === 1 ? "it was" : `it is the first of ${count} directories that were`;
   const outcome = keepsRights
     ? "what is restored has the old rights, and so is open again"
-    : "what is written is closed as far. `restore --old-permissions` leaves it open";
+    : "what is written is closed as far. --old-permissions leaves it open";
   tell({ kind: "note", path: first, message: `${which} closed later: ${outcome}` });
 }

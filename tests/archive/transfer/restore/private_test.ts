@@ -192,6 +192,19 @@ exportTest("the destination is closed like the root and its ancestors", async (p
   }
 });
 
+Deno.test("--old-permissions restores in place after the root was closed by mistake", async () => {
+  const [s, at] = await changedLater((s) => chmod(s, "", 0o700));
+  chmod(s, "", 0o755);
+  assert.deepEqual(await s.restore({ paths: ["d/sub/f"], at, oldPermissions: true }), []);
+  assert.ok(s.disk.tree().has("d/sub/f"));
+});
+
+exportTest("--old-permissions exports the modes of the point", async (place) => {
+  const [s, at] = await changedLater((s) => chmod(s, "d", 0));
+  assert.deepEqual(await place.export(s.env(), "directory", { at, oldPermissions: true }), []);
+  assert.equal(place.sh("stat -c %a out/d"), "755\n");
+});
+
 exportTest("a directory or a root that was closed later is closed", async (place) => {
   for (const dir of ["d", ""]) {
     for (const paths of [[], ["d/sub/f"]]) {
