@@ -153,7 +153,7 @@ class EraPlanner {
   readonly #history: History;
   readonly #seen = new InodeSet();
   readonly #mayHaveLater: boolean;
-  #knownForkedAt: number | undefined;
+  #knownForks: Point[] | undefined;
 
   constructor(
     private readonly options: PlanOptions,
@@ -167,12 +167,15 @@ class EraPlanner {
       this.#history.points.at(point.nr + 1)?.era === era;
   }
 
-  /**
-   * The time of the era's last fork, or 0 if it has none. Finding it reads all the era's points.
-   */
+  /** The era's forks. Finding them reads all the era's points. */
+  get #forks(): Point[] {
+    return this.#knownForks ??= [...this.#history.points.ofEra(this.era).filter((p) => p.isFork)];
+  }
+
+  /** The time of the era's last fork, or 0 if it has none. */
   get #forkedAt(): number {
     const { points } = this.#history;
-    return this.#knownForkedAt ??= points.ofEra(this.era).filter(({ isFork }) => isFork)
+    return this.#forks
       .reduce((latest, { nr, time }) => Math.max(latest, time, points.at(nr - 1)!.time), 0);
   }
 
@@ -273,9 +276,20 @@ class EraPlanner {
   async #addAbandoned(): Promise<void> {
     if (this.#forkedAt === 0 || this.options.at !== undefined) return;
     await this.#addPacked((version) =>
-      version.time <= this.#forkedAt && !this.#isNew(version) && !this.#isRecorded(version) &&
-      this.#isInNoPoint(version)
+      version.time <= this.#forkedAt && !this.#isNew(version) && this.#isInNoPoint(version) &&
+      (!this.#isRecorded(version) || this.#endsAtFork(version))
     );
+  }
+
+  /**
+   * Whether the file disappears from the points where they change over to another branch. The
+   * abandoned branch may then have recorded it before it was copied, so that is no deletion.
+   */
+  #endsAtFork({ record: { ino, crtime } }: PackedVersion): boolean {
+    const history = this.#history;
+    const has = (point: Point) => `${history.recordAt(point, ino)?.crtime}` === `${crtime}`;
+    return !has(this.point!) &&
+      this.#forks.some((fork) => has(history.points.at(fork.nr - 1)!) && !has(fork));
   }
 
   #isInNoPoint({ pieces }: PackedVersion): boolean {

@@ -223,6 +223,28 @@ Deno.test("a point on a target that has not noticed a snapshot hides no file tha
   assert.equal((await y.texts()).packed, "before");
 });
 
+Deno.test("such a point hides no file that the other target's point recorded before its copy", async () => {
+  const y = await Yard.begin(["a", "b"]), { a, b } = y.places;
+  await y.pack("x");
+  const snapshot = y.disk.snapshot();
+  b.fault = "away";
+  y.put("recorded", "before");
+  await y.point();
+  b.fault = null;
+  await y.copy();
+  y.disk = snapshot;
+  y.now += 1000;
+  a.fault = "away";
+  for (const name of ["one", "two", "three"]) y.put(name, "");
+  await y.copy();
+  await y.point();
+  a.fault = null;
+  assert.equal((await y.textsAt()).recorded, "before", "if the volume is lost now");
+  await adopt(y.env());
+  await y.restore();
+  assert.equal((await y.texts()).recorded, "before");
+});
+
 Deno.test("a file that only a pack has does not get the contents of a later one with its number", async () => {
   const y = await Yard.begin();
   await y.pack("x");
