@@ -96,7 +96,8 @@ export class OwnUsersOnly extends WrappedReactor<SystemReactor> {
     return {
       local: udp.local,
       send: (bytes, to) => {
-        if (this.#owners.isOwnAddress(to.addr)) vouch(bytes, udp.local, to);
+        // Drop a datagram whose voucher finds no room. The receiver would report it as forged.
+        if (this.#owners.isOwnAddress(to.addr) && !vouch(bytes, udp.local, to)) return;
         udp.send(bytes, to);
       },
       close: () => {

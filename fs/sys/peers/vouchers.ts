@@ -10,7 +10,7 @@
  */
 
 import { Buffer } from "node:buffer";
-import { ECONNREFUSED } from "../../../format/errno.ts";
+import { EAGAIN, ECONNREFUSED } from "../../../format/errno.ts";
 import type { Ipv4Addr } from "../../io/env.ts";
 import { addressOf, closeFd, errno, Iovecs, libc, POLLIN, sysError } from "../libc.ts";
 import type { FdHandle, SystemReactor } from "../reactor.ts";
@@ -52,14 +52,18 @@ export function vouches(at: Ipv4Addr): boolean {
 }
 
 /**
- * Sends a voucher. Like a UDP datagram, it may be lost. Each voucher uses a new socket, because
- * unread vouchers count against the sender's buffer: with a shared socket, one stopped receiver
- * could fill that buffer and cut off all other receivers.
+ * Sends a voucher. Returns false if the receiver's queue is full. That queue may hold only ten
+ * (`net.unix.max_dgram_qlen`), so a pause of a second fills it with the vouchers for heartbeats.
+ *
+ * Each voucher uses a new socket, because unread vouchers count against the sender's buffer: with a
+ * shared socket, one stopped receiver could fill that buffer and cut off all other receivers.
  */
-export function vouch(bytes: Uint8Array, from: Ipv4Addr, to: Ipv4Addr): void {
+export function vouch(bytes: Uint8Array, from: Ipv4Addr, to: Ipv4Addr): boolean {
   const fd = newSocket(SOCK_DGRAM, AF_UNIX), name = nameOf(to), voucher = voucherFor(bytes, from);
-  libc.sendto(fd, voucher, voucher.length, 0, name, name.length);
+  const isFull = libc.sendto(fd, voucher, voucher.length, 0, name, name.length) < 0 &&
+    errno() === EAGAIN;
   closeFd(fd);
+  return !isFull;
 }
 
 /** Receives and keeps the vouchers for the datagrams that are sent to one UDP socket. */

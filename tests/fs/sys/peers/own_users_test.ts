@@ -152,3 +152,16 @@ s.sendmsg([b"x"], [source], 0, ("10.9.0.1", 7000))`;
   assert.equal(await outcome(0, ""), "last words");
   socket.close();
 });
+
+testUnless(why, "a member that was busy takes no datagram of another for a forgery", async () => {
+  const bench = new Bench(), heard: string[] = [], own = at("10.9.0.1", 7000);
+  const socket = bench.network.bindUdp(own, (bytes) => heard.push(`${Buffer.from(bytes)}`));
+  const member = bench.network.bindUdp(MEMBER, () => {});
+  for (let i = 0; i < 50; i++) member.send(Buffer.from("heartbeat"), own);
+  await bench.reactor.runUntil(bench.until(() => heard.length > 0));
+  member.send(Buffer.from("vote"), own);
+  await bench.reactor.runUntil(bench.until(() => heard.includes("vote")));
+  member.close();
+  socket.close();
+  assert.deepEqual(bench.lines, []);
+});
