@@ -35,6 +35,10 @@ testUnless(
         [mount, "srv-archive.mount"],
       );
       assert.ok(!existsSync(`${dir}/mnt-old.mount`));
+      const [, pattern] = /^EnvironmentFile=\/run\/scoutfs\/units\/(.+)$/m.exec(
+        read("scoutfs@fstab-mnt-a\\x20b.service.d/scoutfs.conf"),
+      )!;
+      assert.equal(pattern, String.raw`fstab-mnt-a\\x20b.conf`, "systemd reads it with glob(3)");
     } finally {
       Deno.removeSync(dir, { recursive: true });
     }
