@@ -15,7 +15,7 @@ fail() {
 # Prints the lines of a configuration file, however an editor saved it.
 lines() {
   tr -d '\000' <"$conf/$1" | tr '\r' '\n' |
-    LC_ALL=C sed -E '1s/^(\xef\xbb\xbf|\xff\xfe|\xfe\xff)//; /^$/d'
+    LC_ALL=C sed -E '1s/^(\xef\xbb\xbf|\xff\xfe|\xfe\xff)//; /^[[:blank:]]*$/d'
 }
 
 # Prints what stands beside the host's address in a table; fails unless exactly one line has it.

@@ -73,6 +73,8 @@ Deno.test("ipmi: fenced when the right controller reports the power off", async 
     assert.equal(code, 0);
     assert.match(calls, /-H right.invalid -U fence -E chassis power off\n/);
   }
+  const indented = { "bmc.password": "se cret\n \t\n" };
+  assert.equal((await fence("ipmi", bmc(`echo ${off}`), { files: indented })).code, 0);
   assert.equal((await fence("ipmi", bmc(inTurn(on, off)), { seconds: 200 })).code, 0);
   for (const status of [`echo ${on}`, "exit 1", ":"]) {
     assert.equal((await fence("ipmi", bmc(status))).code, 1);
