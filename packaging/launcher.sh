@@ -11,8 +11,15 @@ if ! [ -x "$deno" ]; then
   echo "scoutfs: its runtime is missing below $here; install the package again" >&2
   exit 1
 fi
-if [ -z "$DENO_DIR" ] && [ -w /var/cache ]; then
-  export DENO_DIR=/var/cache/scoutfs
+# The runtime would keep its cache in the user's home. That may lie on the volume, where the cache would
+# be released, and the command that stages it would wait for it. The runtime works without a cache too.
+if [ -z "$DENO_DIR" ]; then
+  export DENO_DIR=/proc/no-cache
+  if [ -w /var/cache ]; then
+    DENO_DIR=/var/cache/scoutfs
+  elif [ -O "$XDG_RUNTIME_DIR" ]; then
+    DENO_DIR=$XDG_RUNTIME_DIR/scoutfs-cache
+  fi
 fi
 # The runtime fails in a working directory that is gone, or that this user may not search. Leave it
 # for one where no file can be created, so that a relative path fails and does not name another file.

@@ -44,6 +44,17 @@ Deno.test("there it refuses the relative paths that would name another directory
   }
 });
 
-testUnless(Deno.uid() === 0 ? null : "not root", "so it does for a user in root's home", () => {
+const whyNotRoot = Deno.uid() === 0 ? null : "not root";
+
+testUnless(whyNotRoot, "so it does for a user in root's home", () => {
   assertLeft(started("cd d; chmod 700 .; setpriv --reuid 65534 $S df"));
+});
+
+testUnless(whyNotRoot, "a user's runtime keeps no cache in her home", () => {
+  const cacheWith = (variables: string) =>
+    started(`printf '#!/bin/sh\\necho $DENO_DIR' >bin/deno; chown 65534 d
+      env -i HOME=$PWD/d ${variables} setpriv --reuid 65534 $S df`)[0];
+  assert.equal(cacheWith(""), "/proc/no-cache");
+  assert.equal(cacheWith("XDG_RUNTIME_DIR=$PWD/d"), "TOP/d/scoutfs-cache");
+  assert.equal(cacheWith("XDG_RUNTIME_DIR=$PWD"), "/proc/no-cache", "as su leaves root's");
 });
