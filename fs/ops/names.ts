@@ -144,8 +144,10 @@ export function lookupParent(op: Op, fs: Fs, ino: number): number {
 }
 
 /** Locks a directory in WRITE, to change its entries. Throws ENOENT if it has been removed. */
-export function lockDirectory(op: Op, fs: Fs, dir: number): InodeHandle {
-  const h = lockInode(op, fs, dir);
+export const lockDirectory = (op: Op, fs: Fs, dir: number): InodeHandle =>
+  existingDirectory(lockInode(op, fs, dir));
+
+function existingDirectory(h: InodeHandle): InodeHandle {
   if (!h.isDir) throw errnoError(ENOTDIR);
   if (h.inode.nlink === 0) throw errnoError(ENOENT);
   return h;
@@ -181,7 +183,7 @@ export function nextInode(op: Op, fs: Fs, directory: boolean): InodeHandle {
 
 /**
  * The steps of items-and-operations §5.2 before the hold: chooses the number, locks it and fills in
- * the inode. `parent` is the directory, locked in WRITE.
+ * the inode. `parent` is the directory, which is only read here.
  */
 function prepareInode(
   op: Op,
@@ -365,15 +367,16 @@ export function storeTarget(op: Op, fs: Fs, h: InodeHandle, target: Uint8Array):
 
 /**
  * Implements O_TMPFILE (items-and-operations §5.4). Creates a regular file with no name, which is
- * deleted after its last use unless it has been linked. Adds one to its lookup count.
+ * deleted after its last use unless it has been linked. Adds one to its lookup count. The directory
+ * is only read, so that nodes that make such files in one directory do not take its lock in turns.
  */
 export function tmpfile(op: Op, fs: Fs, dir: number, mode: number): number {
-  const parent = lockDirectory(op, fs, dir);
+  const parent = existingDirectory(readInode(op, fs, dir));
   if (!isReg(mode)) throw errnoError(EINVAL);
   const made = prepareInode(op, fs, parent, mode, 0, 0);
   const { h } = made, isExempt = isScratch(op, fs, dir, null);
   op.lock(fs.locks.orphan(), LOCK_WRITE_ONLY);
-  const t = gatherUpdate(op, fs, [{ h: parent, dataSeq: false }, { h, dataSeq: true }], {
+  const t = gatherUpdate(op, fs, [{ h, dataSeq: true }], {
     allocating: true,
     items: CREATE_ITEMS + made.acl.items,
   });
@@ -383,7 +386,6 @@ export function tmpfile(op: Op, fs: Fs, dir: number, mode: number): number {
   if (isExempt) fs.throttle.exempt(h.ino);
   fs.refs.setUnlinked(h.ino, true);
   createOrphan(op, fs, h.ino, h.lock);
-  writeInode(op, fs, parent, t);
   op.result = h.inode;
   return h.ino;
 }

@@ -301,11 +301,8 @@ Deno.test("names: O_TMPFILE files vanish, or live on once linked", async () => {
   const before = await inode(m, 1);
   const t = await m.run((op, fs) => tmpfile(op, fs, 1, 0o100666), USER);
   const after = await inode(m, 1);
-  assert.deepEqual(
-    [after.version, after.size, after.mtime.sec, after.nextReaddirPos],
-    [before.version, before.size, before.mtime.sec, before.nextReaddirPos],
-  );
-  assert.equal(after.metaSeq, m.fs.trans.seq);
+  assert.deepEqual(after.bytes, before.bytes, "the directory is only read");
+  assert.notEqual(after.metaSeq, m.fs.trans.seq);
   const i = await inode(m, t);
   assert.deepEqual([i.nlink, i.mode, i.version], [0, 0o100644, 1]);
   await m.sync();
