@@ -183,6 +183,15 @@ async function resizing(v: TestVolume): Promise<void> {
     ["statfs -s total_data_blocks", "40960\n"],
     ["statfs -s total_meta_blocks", "8192\n"],
   ]);
+  await Deno.truncate(v.data, (192 << 20) + 1);
+  await Deno.truncate(v.meta, 576 << 20);
+  await v.sh("mkdir below");
+  await prints(v, [
+    ["resize-devices below", ""],
+    ["statfs -s total_data_blocks", "49152\n"],
+    ["statfs -s total_meta_blocks", "9216\n"],
+    ["resize-devices .", "the volume already fills both devices: if one has grown, rescan it\n"],
+  ]);
   // More than was there before.
   await v.sh("head -c 100M /dev/urandom > big && cksum big > sum && sync big");
 }
