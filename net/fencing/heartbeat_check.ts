@@ -46,6 +46,11 @@ export class HeartbeatCheck implements FenceAgent {
     this.agent.withdraw(rid);
   }
 
+  /** Whether that member's disk heartbeats went on in our latest round. */
+  isWriting(rid: bigint): boolean {
+    return this.#writing.has(rid);
+  }
+
   /** Called after each successful round, with all other members that write disk heartbeats. */
   noteRound(lapses: readonly Lapse[]): void {
     this.#writing = new Set(lapses.filter(({ ms }) => ms === 0).map(({ rid }) => rid));

@@ -59,6 +59,8 @@ export const LEADER_FENCE_WAIT_MS = FENCE_LIMIT_MS + 5_000;
 const NOTICE_MS = 150;
 /** The time in which a replaced leader finishes its commit and stops its server. */
 const STOP_MS = 5_000;
+/** The time in which a replaced leader that still runs may get its network back, and hear of us. */
+const OUTAGE_MS = 10_000;
 /**
  * How often the quorum blocks are read while waiting for an earlier leader to stop. If there is a
  * grace period, `PROOF_MS` applies instead.
@@ -402,7 +404,8 @@ export class Server implements ServerControl {
    * leader that has just learned of its replacement gets time to stop, so that it need not be
    * fenced. The host of a dead leader gets `graceMs` to prove the death, and a leader that cannot
    * hear us gets that time to find our election on the device. A leader with `fence=scsi` gets no
-   * such grace, because fencing it does not harm its host.
+   * such grace, because fencing it does not harm its host. A leader whose disk heartbeats go on has
+   * only lost its network, and gets `OUTAGE_MS` more.
    */
   async #unstopped(blocks: SmallBlocks, term: number, graceMs: number): Promise<PreviousLeader[]> {
     const { reactor, slots, slot, rid } = this.#env;
@@ -419,7 +422,11 @@ export class Server implements ServerControl {
       const others = all.filter((old) => old.slot !== slot && !this.#knownDead(old.rid));
       const stopping = others.some((old) => followsTerm(records, old, term));
       const mayLoseHost = others.some((old) => !isRegistering(old.rid));
-      const patience = Math.max(stopping ? STOP_MS : NOTICE_MS, mayLoseHost ? graceMs : 0);
+      // An election with a grace can follow a death at once, before any heartbeat is missed.
+      const isCutOff = (mayLoseHost || graceMs === 0) &&
+        others.some((old) => this.#heartbeatCheck.isWriting(old.rid));
+      const patience = Math.max(stopping ? STOP_MS : NOTICE_MS, mayLoseHost ? graceMs : 0) +
+        (isCutOff ? OUTAGE_MS : 0);
       if (others.length === 0 || reactor.now() - begun >= patience) return all;
       await sleep(reactor, graceMs === 0 ? LOOK_MS : PROOF_MS);
     }

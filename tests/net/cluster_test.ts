@@ -199,10 +199,30 @@ Deno.test("clients leave a leader that was cut off as soon as there is a new one
     const rest = [...nodes, plain].filter((n) => n !== old);
     for (const n of rest) c.world.cut(old.addr, n.addr);
     const isNew = () => c.leader !== old && c.leader?.server.state === "up";
-    await c.world.until(14_000, () => c.fenced.has(old.rid), "heartbeat timeout, 3 s of fencing");
+    await c.world.until(
+      24_000,
+      () => c.fenced.has(old.rid),
+      "timeout, 10 s to stop, 3 s of fencing",
+    );
     await c.world.until(6_500, isNew, "a new leader, after three rounds of disk heartbeats");
     const greeted = () => rest.every((n) => n.client.serverTerm === c.leader?.term);
     await c.world.until(1_500, greeted, `seed ${seed}: everybody at the new leader`);
+  }
+});
+
+Deno.test("a leader that loses its network for up to 19 s is not fenced", async () => {
+  for (let seconds = 9; seconds <= 19; seconds++) {
+    const c = new SimCluster(seconds, { slots: 3 });
+    const nodes = [c.node(0), c.node(1), c.node(2), c.node(null)];
+    for (const n of nodes) await mounted(c, n);
+    await c.world.run(5_000);
+    const old = c.leader!;
+    for (const n of nodes) if (n !== old) c.world.cut(old.addr, n.addr);
+    await c.world.run(seconds * 1_000);
+    c.world.healAll();
+    await c.world.run(60_000);
+    assert.deepEqual([...c.fenced], [], `after ${seconds} s`);
+    for (const n of nodes) assert.equal(n.client.serverTerm, c.leader!.term);
   }
 });
 
