@@ -193,6 +193,14 @@ export const QUORUM_EVENT_STOP = 4;
 export const QUORUM_EVENT_END = 5;
 export const QUORUM_EVENT_NR = 6;
 
+/** The default of the mount option `server_data_fill_target`, in blocks of 4 KiB. */
+export const DEFAULT_DATA_FILL_TARGET = 1048576;
+/**
+ * A client commits to have its data pool refilled when the pool has fewer blocks than this, unless
+ * the pool is flagged LOW (transactions-and-logs §11.4).
+ */
+export const dataRefillBelow = (fillTarget: number): number => Math.floor(fillTarget / 16);
+
 // `inet_addr.family`, disk-format §4
 export const AF_NONE = 0;
 export const AF_IPV4 = 1;

@@ -54,6 +54,7 @@ runWorker<ToServer>((context) => {
         queue,
         random,
         cacheBytes: init.caches.serverCacheBytes,
+        dataFillTarget: () => init.options.serverDataFillTarget,
         ...hooks,
         log,
         counters,

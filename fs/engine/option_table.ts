@@ -3,6 +3,7 @@
  * checks, remounting, the help text and docs/filesystem/mount-options.md.
  */
 
+import { DEFAULT_DATA_FILL_TARGET } from "../../format/constants.ts";
 import { IO_METHODS, type IoMethod } from "../io/device_queue.ts";
 import type { Network } from "../io/networks.ts";
 import {
@@ -87,6 +88,11 @@ export interface MountOptions {
    * that address, or takes an open slot. Null if no address was given.
    */
   serverAddr: { addr: number; port: number } | null;
+  /**
+   * As the leader, this mount refills a client's data pool to at most this many blocks of 4 KiB. As
+   * a client, it commits to get more when less than a sixteenth of that is left.
+   */
+  serverDataFillTarget: number;
   tcpKeepaliveTimeoutMs: number;
   /** `fstrim` also discards the free blocks of the metadata device. */
   trimMetadata: boolean;
@@ -129,6 +135,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   quorumSlotNr: -1,
   referenceIoctls: false,
   serverAddr: null,
+  serverDataFillTarget: DEFAULT_DATA_FILL_TARGET,
   tcpKeepaliveTimeoutMs: 24000,
   trimMetadata: false,
   assumeFenced: false,
@@ -354,6 +361,13 @@ export const OPTION_TABLE: readonly OptionRow[] = [
     "evictTimeoutMs",
     [0, 86400000],
     "the leader fences a node that blocks others and is silent or cannot write for this long, at least 30 s; 0 means never",
+    { live: true },
+  ),
+  number(
+    "server_data_fill_target",
+    "serverDataFillTarget",
+    [262144, 67108864],
+    "the most free blocks of 4 KiB that the leader hands to a node at once",
     { live: true },
   ),
   number(

@@ -56,7 +56,7 @@ import { CommitData, type Freezing } from "./commit_data.ts";
 import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
 import { PoolDiscards } from "./pool_discards.ts";
 import { Room } from "./trans_room.ts";
-import { DATA_REFILL_BLOCKS, type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
+import { type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
 import { TransLock } from "./trans_lock.ts";
 import { TransPause } from "./trans_pause.ts";
 import type { LockClient } from "./lock_client.ts";
@@ -82,13 +82,16 @@ export interface TransEnv extends CommitEnv, SpaceEnv {
   readonly deferred: DeferredWrites;
   readonly roots: Roots;
   readonly locks: LockClient;
-  readonly options: { readonly commitSeconds: number };
+  readonly options: SpaceEnv["options"] & { readonly commitSeconds: number };
   /**
    * Called after the transaction was aborted, because a commit met an impossible state, or damage
    * that no retry can get around.
    */
   readonly onDefect: (e: AssertionError | FsError) => void;
 }
+
+/** A data pool that the server cannot refill to this size (64 MiB) is about to run out. */
+const SCARCE_DATA_BLOCKS = 16384;
 
 type State = "none" | "open" | "draining" | "writing" | "reopening" | "dead";
 
@@ -636,7 +639,7 @@ export class Trans implements Transactions {
     const { link } = this.env;
     // Check the data pool's size as well as its flag `isLow`, since on small devices the flag is
     // set long before the pool runs out.
-    const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < DATA_REFILL_BLOCKS / 4;
+    const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < SCARCE_DATA_BLOCKS;
     const goesOn = !this.#resting && !this.#isLast;
     // `#nextAsked` means that an earlier attempt sent both requests together. The retry does so
     // too, even to another server, because the reply to GET_LOG_TREES may be needed to prove that

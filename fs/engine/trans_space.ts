@@ -7,6 +7,7 @@
  * - An operation gets ENOSPC only after it has waited for a commit.
  */
 
+import { dataRefillBelow } from "../../format/constants.ts";
 import { E2BIG } from "../../format/errno.ts";
 import type { LogTrees } from "../../format/log_trees.ts";
 import { CMD_STATFS, NetStatfs } from "../../format/wire.ts";
@@ -21,12 +22,6 @@ import type { Room } from "./trans_room.ts";
 
 const DEFAULT_ITEMS = 64;
 /**
- * When the transaction has fewer free data blocks than this (256 MiB), it commits to get more from
- * the server (transactions-and-logs §11.4), unless the server is low on space too. The threshold is
- * lower on small devices.
- */
-export const DATA_REFILL_BLOCKS = 65536;
-/**
  * The first wait for other mounts to give back data space. Each further wait is twice as long as
  * the one before.
  */
@@ -39,6 +34,7 @@ export interface SpaceEnv {
   readonly link: ServerLink;
   readonly items: ItemCache;
   readonly limits: { readonly dirtyItemBytes: number };
+  readonly options: { readonly serverDataFillTarget: number };
 }
 
 /** The state of one open transaction. */
@@ -91,7 +87,8 @@ export class TransSpace {
     const { lt, data } = this.trans.opened();
     const low = lt.dataAvail.isLow;
     // Lower the threshold on small devices, where the server hands out less space at a time.
-    const refill = Math.min(DATA_REFILL_BLOCKS, Math.floor(data.availableAtOpen / 4));
+    const usual = dataRefillBelow(this.env.options.serverDataFillTarget);
+    const refill = Math.min(usual, Math.floor(data.availableAtOpen / 4));
     if (data.available < refill && !low && data.used) op.waitPinned(this.trans.commit());
     switch (data.reserve(blocks, options.dataAfter)) {
       case "ok":

@@ -30,7 +30,11 @@
  *   from the reserve, until the blocks that they free become reusable.
  */
 
-import { ALLOC_LIST_MAX_BLOCKS } from "../../format/constants.ts";
+import {
+  ALLOC_LIST_MAX_BLOCKS,
+  dataRefillBelow,
+  DEFAULT_DATA_FILL_TARGET,
+} from "../../format/constants.ts";
 
 /** 64 GiB in metadata blocks. */
 const FULL_META_BLOCKS = 1 << 20;
@@ -159,19 +163,19 @@ export interface DataPolicy {
 }
 
 /**
- * A client asks for a refill when its pool has fewer blocks than this, unless the pool is flagged
- * LOW (transactions-and-logs §11.4).
- */
-const CLIENT_ASKS_BELOW = 65536;
-
-/**
  * Sizes the data pool of each of `clients` mounts on a data device of `totalBlocks`. A pool is a
- * quarter of an equal share, or up to half of a share on small devices, and at most 4 GiB.
+ * quarter of an equal share, or up to half of a share on small devices, and at most `fillTarget`.
  * data_shares.ts divides the space when it becomes scarce.
  */
-export function dataPolicy(totalBlocks: number, clients: number): DataPolicy {
+export function dataPolicy(
+  totalBlocks: number,
+  clients: number,
+  fillTarget = DEFAULT_DATA_FILL_TARGET,
+): DataPolicy {
+  // The option is each mount's own, so a client may have the default although this server has less.
+  const asksBelow = dataRefillBelow(Math.max(fillTarget, DEFAULT_DATA_FILL_TARGET));
   const share = totalBlocks / Math.max(1, clients);
-  const target = clamp(share / 4, Math.min(2 * CLIENT_ASKS_BELOW, Math.ceil(share / 2)), 1 << 20);
+  const target = clamp(share / 4, Math.min(2 * asksBelow, Math.ceil(share / 2)), fillTarget);
   const low = Math.ceil(target / 4);
-  return { low, target, flagged: Math.max(low, CLIENT_ASKS_BELOW) };
+  return { low, target, flagged: Math.max(low, asksBelow) };
 }

@@ -75,6 +75,8 @@ export interface StoreOptions {
    * mounted-client items.
    */
   clientCount?: () => number;
+  /** Returns the mount option `server_data_fill_target`, which can change while the store runs. */
+  dataFillTarget?: () => number;
   /**
    * Asks a client to commit, by sending SYNC_LOG_TREES (transactions-and-logs §16.2). Does nothing
    * if the client is unknown, or if the server has destroyed its connection.
@@ -185,7 +187,6 @@ export class StoreCore {
   #queue: Work[] = [];
   #scheduled = false;
   #meta: MetaPolicy;
-  #data: DataPolicy;
   #policyClients = -1;
   /** The current or most recent call of `#runTurn`. */
   #lastTurn = Promise.resolve();
@@ -236,7 +237,6 @@ export class StoreCore {
     this.#availRoot = this.#metaRoots[1]!.totalLen > this.#metaRoots[0]!.totalLen ? 1 : 0;
     this.#counterValue = dirty.seq;
     this.#meta = metaPolicy(dirty.totalMetaBlocks, 1);
-    this.#data = dataPolicy(dirty.totalDataBlocks, 1);
   }
 
   // Counter, transactions-and-logs §7
@@ -285,7 +285,8 @@ export class StoreCore {
 
   get dataPolicy(): DataPolicy {
     this.#refreshPolicy();
-    return this.#data;
+    const { totalDataBlocks } = this.dirty;
+    return dataPolicy(totalDataBlocks, this.#policyClients, this.options.dataFillTarget?.());
   }
 
   /** Marks the policies for recomputation. Call it after a device's size has changed. */
@@ -298,7 +299,6 @@ export class StoreCore {
     if (clients === this.#policyClients) return;
     this.#policyClients = clients;
     this.#meta = (this.options.metaPolicy ?? metaPolicy)(this.dirty.totalMetaBlocks, clients);
-    this.#data = dataPolicy(this.dirty.totalDataBlocks, clients);
   }
 
   /** Takes back all blocks of a client's list, by moving them to the idle freed list. */

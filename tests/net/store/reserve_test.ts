@@ -1,6 +1,6 @@
 /** Reserves and fill targets (net/store/reserve.ts), and small volumes that fill up. */
 
-import { ok, strictEqual as equal } from "node:assert/strict";
+import { deepStrictEqual, ok, strictEqual as equal } from "node:assert/strict";
 import * as fc from "fast-check";
 import { extentCost } from "../../../fs/trees/extent_alloc.ts";
 import { dataPolicy, metaPolicy } from "../../../net/store/reserve.ts";
@@ -62,6 +62,26 @@ Deno.test("reserve: what the arguments for small devices rest on", async () => {
     // one mount leaves others their share
     ok(target <= Math.ceil(total / 2 / Math.max(1, n)));
   }));
+});
+
+Deno.test("reserve: server_data_fill_target bounds a pool, and small devices keep theirs", () => {
+  const large = 2 ** 32, most = 2 ** 26, least = 2 ** 18;
+  deepStrictEqual(dataPolicy(large, 3, most), { target: most, low: most / 4, flagged: most / 4 });
+  deepStrictEqual(dataPolicy(large, 3, least), { target: least, low: 65536, flagged: 65536 });
+  equal(dataPolicy(65536, 1, most).target, dataPolicy(65536, 1).target);
+  ok(dataPolicy(2 ** 22, 1, most).flagged >= most / 16, "a client would commit at each write");
+});
+
+Deno.test("reserve: a running server follows a new server_data_fill_target", async () => {
+  const dev = newVolume(256 * MiB, 64 * 1024 * MiB);
+  let target = 262144;
+  const store = openStore(dev, 1, { dataFillTarget: () => target });
+  const c = new ModelClient(7n, dev, store, new SeededRandom(7));
+  await c.mount();
+  equal(c.lt.dataAvail.totalLen, 262144);
+  target = 2097152;
+  await c.commit();
+  equal(c.lt.dataAvail.totalLen, 2097152);
 });
 
 function sound(dev: ReturnType<typeof newVolume>): void {
