@@ -41,6 +41,11 @@ export interface Recorded extends PointSpan {
   readonly line: number;
 }
 
+export interface LastRecorded extends Recorded {
+  /** The number of the last point that contained this record. */
+  readonly seen: number;
+}
+
 type Links = InodeRecord["links"];
 
 export interface Deletion extends Recorded {
@@ -240,17 +245,37 @@ export class InodeTables {
 
   /** Yields the inodes that exist at the point, in ascending order. */
   *inodesAt({ eraNr, nr }: PointNumber): Generator<number> {
-    // Filter here rather than in SQL, which would skip a row with a damaged `since` or `until`
-    // before its checksum is checked.
+    for (const { ino, since, until } of this.#rowsOf(eraNr)) {
+      if (since <= nr && nr < (until || STILL)) yield ino;
+    }
+  }
+
+  /**
+   * Yields the last record of each inode that one of the points `nrs` was the last to record.
+   * Inodes that share a number are told apart by their crtimes.
+   */
+  *lastRecordsIn(eraNr: number, nrs: ReadonlySet<number>): Generator<LastRecorded> {
+    for (const row of this.#rowsOf(eraNr)) {
+      if (!nrs.has(row.seen)) continue;
+      const found = recordedOf(row);
+      const last = this.recordsOf(eraNr, row.ino)
+        .findLast(({ record }) => `${record.crtime}` === `${found.record.crtime}`)!;
+      if (last.since === row.since && last.line === row.line) yield { ...found, seen: row.seen };
+    }
+  }
+
+  /**
+   * Yields all records of the era. Callers filter them, since SQL would skip a row with a damaged
+   * `since` or `until` before its checksum is checked.
+   */
+  *#rowsOf(eraNr: number): Generator<RecordRow> {
     const where = `era = ? AND (ino, since, line) > (?, ?, ?)
       ORDER BY ino, since, line LIMIT ${PAGE_ROWS}`;
     for (let after = [eraNr, -1, 0, 0];;) {
       const rows = this.records.select(where, ...after), last = rows.at(-1);
       this.records.checkAround(after, last);
       if (last === undefined) return;
-      for (const { ino, since, until } of rows) {
-        if (since <= nr && nr < (until || STILL)) yield ino;
-      }
+      yield* rows;
       after = [eraNr, last.ino, last.since, last.line];
     }
   }

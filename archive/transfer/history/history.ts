@@ -15,6 +15,7 @@ import {
   type Deletion,
   type InodeTables,
   isUnfinished,
+  type LastRecorded,
   type NameSpan,
   type PointSpan,
   type Recorded,
@@ -94,6 +95,11 @@ export class History {
 
   inodesAt(point: Point): Iterable<number> {
     return this.#tables.inodesAt(point);
+  }
+
+  /** Returns the last records of the era's inodes that one of the points `nrs` recorded last. */
+  lastRecordsIn({ eraNr }: Point, nrs: ReadonlySet<number>): Iterable<LastRecorded> {
+    return this.#tables.lastRecordsIn(eraNr, nrs);
   }
 
   /** Whether the inode exists at the newest point of the era. */

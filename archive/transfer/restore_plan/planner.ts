@@ -11,6 +11,7 @@ import { isUnfinished } from "../../stored/index/inodes.ts";
 import { MAX_OPEN_MS } from "../../stored/index/loose_entries.ts";
 import { isInHome } from "../../stored/state/home.ts";
 import { isDirectory, isFile, millisecondsOf } from "../../stored/state/inodes.ts";
+import { leftAtForks } from "../history/branches.ts";
 import type { History, Point } from "../history/history.ts";
 import type { Inventory, Item } from "../history/inventory.ts";
 import {
@@ -153,7 +154,7 @@ class EraPlanner {
   readonly #history: History;
   readonly #seen = new InodeSet();
   readonly #mayHaveLater: boolean;
-  #knownForks: Point[] | undefined;
+  #knownForkedAt: number | undefined;
 
   constructor(
     private readonly options: PlanOptions,
@@ -167,15 +168,12 @@ class EraPlanner {
       this.#history.points.at(point.nr + 1)?.era === era;
   }
 
-  /** The era's forks. Finding them reads all the era's points. */
-  get #forks(): Point[] {
-    return this.#knownForks ??= [...this.#history.points.ofEra(this.era).filter((p) => p.isFork)];
-  }
-
-  /** The time of the era's last fork, or 0 if it has none. */
+  /**
+   * The time of the era's last fork, or 0 if it has none. Finding it reads all the era's points.
+   */
   get #forkedAt(): number {
     const { points } = this.#history;
-    return this.#forks
+    return this.#knownForkedAt ??= points.ofEra(this.era).filter(({ isFork }) => isFork)
       .reduce((latest, { nr, time }) => Math.max(latest, time, points.at(nr - 1)!.time), 0);
   }
 
@@ -201,8 +199,8 @@ class EraPlanner {
     if (path === "") {
       if (!this.#isOwn) plan.add("", this.era, top && { record: top, pieces: [] }, point.partial);
       await this.#addBelow(point, ROOT_INO, "");
-      await this.#addOrphans(point);
-      return await this.#addAbandoned();
+      if (at === undefined && this.#forkedAt > 0) await this.#addAbandoned(point);
+      return await this.#addOrphans(point);
     }
     if (found?.isFormer && plan.typeAt(path) === null) {
       tell({ kind: "note", path, message: `it was ${this.#history.pathOf(point, top!)} then` });
@@ -267,29 +265,39 @@ class EraPlanner {
   }
 
   /**
-   * Adds the files that the volume lost when it was rolled back to a snapshot. They were copied
-   * between the snapshot and the rollback, into packs that no restore point records. If a target
-   * did not notice the rollback, it has accepted later points that lack these files, although
-   * nobody deleted them. The files are older than those points, so they are added only at paths
-   * that are free.
+   * Adds the files that the point lacks although nobody deleted them, because a target did not
+   * notice a rollback of the volume (branches.ts). Either the other branch has recorded them, or
+   * they are only in packs that no point records. They are added only at paths that are free.
    */
-  async #addAbandoned(): Promise<void> {
-    if (this.#forkedAt === 0 || this.options.at !== undefined) return;
+  async #addAbandoned(point: Point): Promise<void> {
+    const planners = new Map<number, EraPlanner>();
+    for (const { record, point: last } of leftAtForks(this.#history, this.era)) {
+      await this.options.pause();
+      const { ino, crtime } = record;
+      if (`${this.#history.recordAt(point, ino)?.crtime}` === `${crtime}`) {
+        if (this.#seen.has(ino)) continue;
+        // The point still has the inode, but has lost a directory above it.
+        this.#seen.add(ino);
+      }
+      if (!planners.has(last.nr)) {
+        planners.set(last.nr, new EraPlanner(this.options, this.era, last, "", this.choice));
+      }
+      await planners.get(last.nr)!.#addByLinks(last, record);
+    }
     await this.#addPacked((version) =>
-      version.time <= this.#forkedAt && !this.#isNew(version) && this.#isInNoPoint(version) &&
-      (!this.#isRecorded(version) || this.#endsAtFork(version))
+      version.time <= this.#forkedAt && !this.#isNew(version) && !this.#isRecorded(version) &&
+      this.#isInNoPoint(version)
     );
   }
 
-  /**
-   * Whether the file disappears from the points where they change over to another branch. The
-   * abandoned branch may then have recorded it before it was copied, so that is no deletion.
-   */
-  #endsAtFork({ record: { ino, crtime } }: PackedVersion): boolean {
-    const history = this.#history;
-    const has = (point: Point) => `${history.recordAt(point, ino)?.crtime}` === `${crtime}`;
-    return !has(this.point!) &&
-      this.#forks.some((fork) => has(history.points.at(fork.nr - 1)!) && !has(fork));
+  /** Adds an inode under each of its names, without its children. */
+  async #addByLinks(point: Point, record: InodeRecord): Promise<void> {
+    for (const link of record.links) {
+      const path = this.#history.pathOf(point, { ...record, links: [link] }), [parent, name] = link;
+      const isReached = this.#history.recordOfPath(point, parentOf(path))?.record.ino === parent;
+      await this.#add(record, isReached ? path : `${LOST}/#${parent}/${name}`, parent);
+      if (isReached && !isInHome(path)) this.#addAbove(path);
+    }
   }
 
   #isInNoPoint({ pieces }: PackedVersion): boolean {

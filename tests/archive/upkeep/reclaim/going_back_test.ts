@@ -245,6 +245,81 @@ Deno.test("such a point hides no file that the other target's point recorded bef
   assert.equal((await y.texts()).recorded, "before");
 });
 
+/** Only `a` has a point of what `work` did, and the volume is rolled back while `a` is away. */
+async function rolledBackAfter(work: (y: Yard) => Promise<unknown> | unknown): Promise<Yard> {
+  const y = await Yard.begin(["a", "b"]), { a, b } = y.places;
+  await y.pack("x");
+  const snapshot = y.disk.snapshot();
+  await work(y);
+  await y.copy();
+  b.fault = "away";
+  await y.point();
+  b.fault = null;
+  y.disk = snapshot;
+  y.now += 1000;
+  a.fault = "away";
+  return y;
+}
+
+async function assertRecovers(y: Yard, texts: Record<string, string>): Promise<void> {
+  y.places.a.fault = null;
+  assert.deepEqual(await y.textsAt(), texts, "if the volume is lost now");
+  await adopt(y.env());
+  assert.deepEqual(await y.restore(), []);
+  assert.deepEqual(await y.texts(), texts);
+}
+
+for (const order of ["before", "after", "between"]) {
+  Deno.test(`a copied file survives whose only point is sorted ${order} the other branch's`, async () => {
+    const y = await rolledBackAfter(async (y) => {
+      y.put("d/e/lost", "lost");
+      for (let i = 0; i < { before: 0, between: 20, after: 200 }[order]!; i++) {
+        y.put("d/e/lost", "lost");
+        await y.env().volume.sync();
+      }
+    });
+    const texts: Record<string, string> = { ...textsOf("x"), "d/e/lost": "lost" };
+    for (let i = 0; i < 8; i++) {
+      y.put(`new${i}`, texts[`new${i}`] = "");
+      await y.copy();
+      await y.point();
+    }
+    await assertRecovers(y, texts);
+  });
+}
+
+Deno.test("such a file and its pack outlast later points and reclaiming, and deleted files stay away", async () => {
+  const y = await rolledBackAfter((y) => y.put("lost", "lost"));
+  for (let i = 0; i < 3; i++) await y.point();
+  y.put("deleted", "");
+  await y.point();
+  y.remove("deleted", "x");
+  await y.point();
+  for (const fault of ["away", null] as const) {
+    y.places.a.fault = fault;
+    for (let i = 0; i < 3; i++) {
+      y.now += KEEP * 86_400_000;
+      await assert.rejects(y.reclaim({ trustsClock: true }), /target a/);
+    }
+  }
+  await assertRecovers(y, { lost: "lost" });
+});
+
+Deno.test("a deleted file stays away if the targets only took turns", async () => {
+  const y = await Yard.begin(["a", "b"]), { a, b } = y.places;
+  await y.pack("x");
+  y.put("deleted", "deleted");
+  await y.copy();
+  b.fault = "away";
+  await y.point();
+  [a.fault, b.fault] = ["away", null];
+  y.remove("deleted");
+  await y.point();
+  a.fault = null;
+  await y.run();
+  assert.deepEqual(await y.textsAt(), textsOf("x"));
+});
+
 Deno.test("a file that only a pack has does not get the contents of a later one with its number", async () => {
   const y = await Yard.begin();
   await y.pack("x");
