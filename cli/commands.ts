@@ -326,7 +326,7 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "release",
     group: "Archival Agent Support",
-    synopsis: "FILE -V VERSION [-o OFFSET] [-l LENGTH] [-f]",
+    synopsis: "FILE -V VERSION [-o OFFSET] [-l LENGTH] [-c CONFIG] [-f]",
     summary: "Free a file's blocks, for an archive agent of your own; see archive release",
     example: "release /mnt/file -V $(scoutfs stat -s data_version /mnt/file)",
     load: lazy<typeof import("./release.ts")>("./release.ts"),

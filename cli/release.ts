@@ -1,48 +1,48 @@
 /** `scoutfs release FILE -V VERSION`: frees the blocks of archived data (interfaces §12.4). */
 
-import { HOME_NAME } from "../format/archive_names.ts";
-import { EPERM } from "../format/errno.ts";
+import { HOME_NAME, STATE_NAME } from "../format/archive_names.ts";
+import { EACCES, EPERM } from "../format/errno.ts";
 import { printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
 import type { LiveFile } from "../fs/live/file.ts";
 import { mountTable } from "../fs/sys/mount_table.ts";
 import { exists, realPath } from "../fs/sys/paths.ts";
-import { lacksGoodCopy, stampOfOpen } from "../archive/host/client/open_stamp.ts";
-import { O_RDWR } from "../fs/sys/libc.ts";
+import { errno, O_RDWR } from "../fs/sys/libc.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { liveFile } from "./terminal/live.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 
-/** Returns the root of the volume of `path`, if it has our archive. A bind mount may hide it. */
-function archivedRootOf(path: string): string | undefined {
+/** A closed `.archive` counts as ours. After a repair, ours can lack its state. */
+const hasArchive = (top: string): boolean =>
+  exists(`${top}/${HOME_NAME}`) &&
+  [STATE_NAME, "packs"].some((name) => exists(`${top}/${HOME_NAME}/${name}`) || errno() === EACCES);
+
+/** Whether the volume of `path` has our archive. A bind mount may hide the volume's root. */
+function isArchived(path: string): boolean {
   const real = `${realPath(path)}/`, table = mountTable();
   const own = table.findLast(({ target }) => real.startsWith(target.replace(/\/?$/, "/")));
-  return table.find(({ device, root, target }) =>
-    device === own?.device && root === "/" && exists(`${target}/${HOME_NAME}`)
-  )?.target;
+  return table.some(({ device, root, target }) =>
+    device === own?.device && root === "/" && hasArchive(target)
+  );
 }
 
 /**
- * Refuses to discard data of which our archive has no copy. On a volume without our archive,
+ * Refuses to discard data unless our archive has a good copy of it. On a volume without our archive,
  * another agent may keep the copies.
  */
-async function refuseUncopied(file: LiveFile, path: string, version: bigint): Promise<void> {
-  const top = archivedRootOf(path);
-  if (top === undefined) return;
-  const { dataVersion, dataSeq, onlineBlocks, offlineBlocks } = await file.statMore();
+async function requireGoodCopy(file: LiveFile, path: string, version: bigint, config: string) {
+  if (!isArchived(path)) return;
+  const { dataVersion, onlineBlocks } = await file.statMore();
   // The mount itself refuses another version.
   if (dataVersion !== version || onlineBlocks === 0) return;
-  const stamp = await stampOfOpen(file);
-  // As in `trustedStamp`: with another data_seq, the version's number may have been reused.
-  const isStamped = stamp !== null && (stamp.dataSeq === dataSeq || offlineBlocks > 0);
-  if (isStamped && !await lacksGoodCopy(top, stamp)) return;
-  throw new FsError(
-    EPERM,
-    `${
-      printable(path)
-    }: the archive has no copy of it: \`scoutfs archive release --wait\` copies ` +
-      "it first, and --force discards its data",
-  );
+  const { reasonToKeep } = await import("./archive/release_check.ts");
+  const reason = await reasonToKeep(config, await file.stat()).catch((e: unknown) => {
+    if (!(e instanceof FsError)) throw e;
+    return `its copies cannot be checked (${e.message.split(";")[0]})`;
+  });
+  if (reason === null) return;
+  const cures = "use `scoutfs archive release --wait`, or --force to discard its data unchecked";
+  throw new FsError(EPERM, printable(`${path}: ${reason}: ${cures}`));
 }
 
 export const command: CommandSpec = {
@@ -51,14 +51,15 @@ export const command: CommandSpec = {
       .option("-V, --data-version <version>", "data_version of the contents that the archive has")
       .option("-o, --offset <offset>", "first byte, a multiple of 4096 (default: 0)")
       .option("-l, --length <length>", "bytes, a multiple of 4096 (default: the file's size)")
-      .option("-f, --force", "discard the data even if this volume's archive has no copy of it")
+      .option("-c, --config <file>", "the archive's configuration", "/etc/scoutfs/archive.toml")
+      .option("-f, --force", "discard the data without checking this volume's archive for a copy")
       .action(async (file, options) => {
         if (file === undefined) throw new UsageError("must provide path to file");
         const version = options.dataVersion === undefined ? 0n : parseU64(options.dataVersion);
         if (version === 0n) throw new UsageError("must provide file version --data-version");
         const offset = parseSize(options.offset ?? "0"), length = parseSize(options.length ?? "0");
         await using path = await liveFile(file, O_RDWR);
-        if (!options.force) await refuseUncopied(path, file, version);
+        if (!options.force) await requireGoodCopy(path, file, version, options.config);
         await path.release({ dataVersion: version, offset, ...length > 0n && { length } });
       });
   },

@@ -100,9 +100,30 @@ adminTest(
   refused "not the archive's: rename it" archive init
   is "$(ls -A $MNT/.archive)" mbox; mv $MNT/.archive $MNT/mail; archive init
   cp original $MNT/f; archive copy $MNT/f; rm -r nas; archive init --replace nas
-  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" $1; }
-  fails 1 'has no copy' raw $MNT/f; cmp original $MNT/f
+  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" -c $TOML $1; }
+  fails 1 'has no verified copy' raw $MNT/f; cmp original $MNT/f
   archive copy $MNT/f; raw $MNT/f; archive stage $MNT/f; cmp original $MNT/f
+  down`,
+);
+
+adminTest(
+  "the low-level release reads a copy again, and refuses where it cannot",
+  String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
+  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" "$@"; }
+  mkdir $MNT/.archive; cp original $MNT/.archive/own; raw $MNT/.archive/own; rm -r $MNT/.archive
+  echo 'const now = Date.now; Date.now = () => now() - 60 * 86400e3;' >earlier.js
+  earlier() { "$DENO" run -A --preload ./earlier.js "$CHECKOUT/scoutfs.ts" archive -c $TOML "$@"; }
+  configure nas; earlier init; cp original $MNT/f; earlier copy $MNT/f
+  pack=$(echo nas/packs/*/*.tar); touch -r $pack times; spoil $pack 1000000; touch -r times $pack
+  fails 1 'cannot be checked.*scoutfs archive release.*--force' raw $MNT/f
+  sed "s,^mount.*,mount = '$PWD'," $TOML >other.toml
+  fails 1 'cannot be checked' raw $MNT/f -c other.toml
+  fails 1 'its copy on nas is bad' raw $MNT/f -c $TOML; is_online $MNT/f
+  archive copy $MNT/f; archive pin $MNT/f
+  install_for_users; chmod 666 $MNT/f
+  DENO_DIR=$PWD/home fails 1 'only root.*--force' as_user program/packaging/launcher.sh release \
+    -V "$(scoutfs stat -s data_version $MNT/f)" $MNT/f
+  raw $MNT/f -c $TOML; is "$(online_blocks $MNT/f)" 0; archive stage $MNT/f; cmp original $MNT/f
   down`,
 );
 

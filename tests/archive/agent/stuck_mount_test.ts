@@ -29,9 +29,9 @@ fcntl.ioctl(fd, 0x4018e803, struct.pack("3Q", 0, 4096, version))'
   fails 1 'quota' touch $MNT/d/old/more
   archive stage $MNT/f; cmp large $MNT/f
   has "$(archive release --wait $MNT/new)" 'released 1 file'
-  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" "$@" 2>&1; }
+  raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" -c $TOML "$@" 2>&1; }
   is "$(raw $MNT/f)" ''
-  fails 1 "^$MNT/raw: the archive has no copy of it.*--force" raw $MNT/raw
+  fails 1 "^$MNT/raw: it has no copy yet.*--force" raw $MNT/raw
   mkdir -p bound; touch bound/raw; mount --bind $MNT/raw bound/raw
   fails 1 'has no copy' raw bound/raw; umount bound/raw; is "$(cat $MNT/raw)" raw
   is "$(raw $MNT/raw --force)" ''
