@@ -158,10 +158,11 @@ export async function exportTo(
   });
   tar?.finish();
   sums?.finish();
-  const { exported: files, bytes, present, problems, pointTime } = result;
+  const { exported: files, bytes, present, surplus, problems, pointTime } = result;
   const parts = [`${dryRun ? "would export" : "exported"} ${amountText({ files, bytes }, "path")}`];
   if (pointTime !== null) parts[0] += ` as of ${timeText(pointTime)}`;
   if (present > 0) parts.push(`${present} already there`);
+  if (surplus > 0) parts.push(`${surplus} more there but not in the archive`);
   if (problems > 0) parts.push(counted(problems, "problem"));
   say({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
   if (!dryRun) await check(newest, "after writing");

@@ -15,6 +15,8 @@ import type { ChecksumList } from "./streams.ts";
 
 export interface ExportContext {
   readonly env: ReadingEnv;
+  /** The paths that were asked for. The plan has everything below them. */
+  readonly paths: readonly string[];
   readonly plan: RestorePlan;
   readonly schedule: Schedule;
   readonly reader: PieceReader;

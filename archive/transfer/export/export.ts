@@ -52,6 +52,11 @@ export interface ExportResult {
    * The number of names that already existed. For files, the type, size and mtime were the same.
    */
   readonly present: number;
+  /**
+   * The number of names in the destination that the export does not have, such as files that were
+   * deleted or renamed since an earlier export. A directory counts once.
+   */
+  readonly surplus: number;
   /** The number of problems that were reported. The command fails unless this is 0. */
   readonly problems: number;
 }
@@ -114,7 +119,7 @@ export async function exportPaths(
   const checksums = request.checksums === undefined ? null : new ChecksumList(request.checksums);
   const pause = (more = 1) =>
     (steps += more) % STEPS_PER_PAUSE < more ? env.clock.sleep(0) : undefined;
-  const job = { env, plan, schedule, reader, outcomes, checksums, pause };
+  const job = { env, paths, plan, schedule, reader, outcomes, checksums, pause };
   try {
     if (destination !== null) await new TreeWriter(job, destination, request.above).run();
     else if (typeof to === "function") {

@@ -20,7 +20,7 @@ export const portableXattrs = (
   xattrs.length === 0 ? [] : [...new Map(xattrs.filter(([name]) => !name.startsWith("scoutfs.")))];
 
 export class Outcomes {
-  readonly counts = { exported: 0, bytes: 0, present: 0 };
+  readonly counts = { exported: 0, bytes: 0, present: 0, surplus: 0 };
   /**
    * The notes and failures that `common` has collected, by message. Each can apply to millions of
    * paths.
@@ -55,6 +55,13 @@ export class Outcomes {
   present(names: number): void {
     this.counts.present += names;
     this.monitor.done.restored.files += names;
+  }
+
+  /** Reports a name in the destination that the export does not have, and leaves alone. */
+  surplus(path: string): void {
+    this.counts.surplus++;
+    const message = "it is not in this state of the archive, and was left as it is";
+    this.tell({ kind: "note", path, message });
   }
 
   failed({ paths }: Pick<PlannedFile, "paths">, e: FsError): void {

@@ -20,6 +20,7 @@ import { type InodeRecord, timeOf } from "../../stored/catalog/record.ts";
 import { placerOf } from "../read/piece.ts";
 import { isWithin, join, nameOf, namesOf, parentOf } from "../history/paths.ts";
 import type { PlannedDirectory, PlannedFile } from "../restore_plan/plan.ts";
+import { LOST } from "../restore_plan/planner.ts";
 import {
   exposureOf,
   exposureText,
@@ -143,7 +144,10 @@ export class TreeWriter {
 
   #beginDirectory(dir: PlannedDirectory): void {
     const { to, context: { plan, outcomes } } = this, { path } = dir, name = nameOf(path);
-    if (path === "") return this.#useExisting(dir, to.found, to.root);
+    if (path === "") {
+      this.#useExisting(dir, to.found, to.root);
+      return this.#tellSurplus(path);
+    }
     const parent = this.#parentOf(path);
     if (parent.makeDirectory(name, UNFINISHED_MODE)) {
       dropAcls(to.directoryAt(path));
@@ -160,7 +164,22 @@ export class TreeWriter {
       throw new FsError(EEXIST, NAME_TAKEN);
     }
     this.#useExisting(dir, stat, parent.entry(name));
-    if (!this.#wouldExpose(dir, false)) outcomes.present(1);
+    if (this.#wouldExpose(dir, false)) return;
+    outcomes.present(1);
+    this.#tellSurplus(path);
+  }
+
+  /** Reports the other names in an existing directory, if all of that directory is exported. */
+  #tellSurplus(dir: string): void {
+    const { paths, plan, outcomes } = this.context;
+    if (!paths.some((top) => isWithin(dir, top))) return;
+    const handle = this.to.directoryAt(dir);
+    for (const name of handle.names()) {
+      const path = join(dir, name);
+      if (path === STAGING || path === LOST || plan.typeAt(path) !== null) continue;
+      // The listing garbles a name that is not UTF-8.
+      if (handle.stat(name) !== null) outcomes.surplus(path);
+    }
   }
 
   /** Works like `exposureOf`, for the directory at `path`. */

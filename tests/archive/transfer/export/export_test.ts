@@ -387,3 +387,20 @@ test("a file that a thread cannot write fails alone, and a full disk ends the ex
     place.sh("umount out");
   }
 });
+
+test("a repeat names what was deleted or renamed since, and removes nothing", async (place) => {
+  const s = await Scene.begin();
+  for (const path of ["d/deleted", "d/kept", "old/f", "other"]) s.put(path, path);
+  await s.run();
+  const surplus = async (...paths: string[]) => {
+    assert.deepEqual(await place.export(s.env(), "directory", { paths }), []);
+    return place.said.flatMap((line) => /^(.*): it is not in this state/.exec(line)?.[1] ?? []);
+  };
+  assert.deepEqual([await surplus(), await surplus()], [[], []]);
+  s.remove("d/deleted");
+  s.move("old", "new");
+  await s.run();
+  assert.deepEqual(await surplus(), ["old", "d/deleted"]);
+  assert.deepEqual([await surplus("d"), await surplus("d/kept")], [["d/deleted"], []]);
+  assert.deepEqual(place.files(), ["d/deleted", "d/kept", "new/f", "old/f", "other"]);
+});
