@@ -243,7 +243,7 @@ function catalogCommands(c: Command, perform: Perform): void {
       "--to <directory>",
       "restore below this directory of the volume: a/b becomes DIRECTORY/a/b",
     )
-    .option("--old-permissions", "do not close the directories that were closed later")
+    .option("--old-permissions", "do not close the files and directories that were closed later")
     .option("--from <target>", "read the catalog from this target only")
     .option(
       "--thaw",
@@ -329,7 +329,7 @@ function exportCommand(c: Command, perform: Perform): void {
     .option("--at <time>", 'as it was then: "2026-03-01 14:00", "2h ago"')
     .option("--from <target>", "read from this target only")
     .option("--thaw", "thaw the cold packs that are needed; this is billed")
-    .option("--old-permissions", "do not close the directories that were closed later")
+    .option("--old-permissions", "do not close the files and directories that were closed later")
     .option("--spool <directory>", "for temporary files, in place of the configured spool")
     .option(...DRY_RUN)
     .action((paths, o) => {

@@ -107,16 +107,34 @@ export function isWider(copy: Rights, original: Rights, trusted: number): boolea
 export const exposureOf = (source: Line, destination: Line, ...trusted: number[]): Rights | null =>
   source.length === 0 ? null : barrierLost(source, destination, [source.at(-1)!.uid, ...trusted]);
 
+/** Returns the inode itself, then closed to others unless it has an ACL, then to its group too. */
+function closings<T extends WithRights>(inode: T): T[] {
+  const { mode } = inode, xattrs = [...inode.xattrs].filter(([name]) => name !== ACCESS_ACL);
+  const toGroup = rightsOf(inode).acl ? [] : [{ ...inode, mode: mode & ~0o7 }];
+  return [inode, ...toGroup, { ...inode, mode: mode & ~0o77, xattrs }];
+}
+
 /**
  * Returns the fields for a new directory below `above` that exposes nothing of `source`: `dir`
  * itself if possible, and else `dir` closed to others, to its group too, or to all but root.
  */
 export function narrowed<T extends WithRights>(dir: T, source: Line, above: Line): T {
-  const xattrs = [...dir.xattrs].filter(([name]) => name !== ACCESS_ACL);
-  const own = { ...dir, mode: dir.mode & ~0o77, xattrs };
-  const choices = [dir, ...rightsOf(dir).acl ? [] : [{ ...dir, mode: dir.mode & ~0o7 }], own];
+  const choices = closings(dir);
   return choices.find((one) => exposureOf(source, [...above, rightsOf(one)]) === null) ??
-    { ...own, uid: 0 };
+    { ...choices.at(-1)!, uid: 0 };
+}
+
+/**
+ * Works like `narrowed`, for reading a file. `source` ends with a file's rights. The owner and her
+ * permissions never change.
+ */
+export function narrowedFile<T extends WithRights>(file: T, source: Line, above: Line): T {
+  const gates = gatesOf(source, READ), trusted = [file.uid, source.at(-1)!.uid];
+  const choices = closings(file);
+  return choices.find((one) => {
+    const ours = gatesOf([...above, rightsOf(one)], READ);
+    return !gates.some((gate) => isLost(gate, ours, trusted));
+  }) ?? choices.at(-1)!;
 }
 
 /** Returns the rights of a directory that lets in those who can read the file, such as a tar file. */

@@ -4,8 +4,8 @@
  *
  * The *barriers* of a directory are its last state, the last states of the directories that held it
  * last, and those of a directory that took its path after it was deleted or the volume was lost.
- * A user must pass all of them, as well as the permissions in the restore point. The mounted past
- * treats files likewise.
+ * A user must pass all of them, as well as the permissions in the restore point. Files are treated
+ * likewise, except by `find`.
  */
 
 import { S_IFMT } from "../../../format/linux.ts";

@@ -1,16 +1,26 @@
 /**
- * Narrows the directories of a plan by their barriers (history/barriers.ts), so that a restore or
- * an export from an old point does not open what was closed afterwards. plan_paths.ts calls it when
- * the plan is complete.
+ * Narrows the directories and files of a plan by their barriers (history/barriers.ts), so that a
+ * restore or an export from an old point does not open what was closed afterwards. plan_paths.ts
+ * calls it when the plan is complete.
  *
- * Invariant: a directory keeps its archived rights unless they let in somebody whom a barrier keeps
- * out. So below a directory that has been narrowed, the others usually stay as they were.
+ * Invariants:
+ * - An inode keeps its archived rights unless they let in somebody whom a barrier keeps out. So
+ *   below a directory that has been narrowed, the others usually stay as they were.
+ * - For a file only reading counts, and only its group and others lose rights.
  */
 
 import { ACCESS_ACL, type InodeRecord } from "../../stored/catalog/record.ts";
-import { exposureOf, isOpenToAll, type Line, narrowed } from "../../stored/state/exposure.ts";
+import {
+  exposureOf,
+  isOpenToAll,
+  type Line,
+  narrowed,
+  narrowedFile,
+} from "../../stored/state/exposure.ts";
+import { isFile } from "../../stored/state/inodes.ts";
 import { rightsOf } from "../../stored/state/rights.ts";
 import { Barriers, type DirectoryBarriers, type LastState } from "../history/barriers.ts";
+import type { History } from "../history/history.ts";
 import { namesOf } from "../history/paths.ts";
 import type { RestorePlan } from "./plan.ts";
 import type { PlanOptions } from "./planner.ts";
@@ -48,6 +58,34 @@ function lineAbove(plan: RestorePlan, path: string): Line {
   return [...plan.rootLine, ...between.map(({ record }) => rightsOf(record))];
 }
 
+/** Returns `file` itself if it exposes nothing. `line` gives the planned directories above it. */
+function fileBehind(
+  history: History,
+  barriers: Barriers,
+  era: number,
+  file: InodeRecord,
+  line: () => Line,
+): InodeRecord {
+  if (!isFile(file) || (file.mode & 0o044) === 0) return file;
+  const last = history.recordsOf(era, file.ino).at(-1);
+  // A file from a manifest can be newer than all that the points have under its number.
+  const isLater = `${last?.crtime}` === `${file.crtime}` &&
+    BigInt(last!.version) >= BigInt(file.version);
+  if (!isLater) return file;
+  const parents = new Set(file.links.map(([parent]) => parent));
+  for (const state of barriers.lastStatesOf(history.points.eras.get(era)!.last, file.ino)) {
+    const { point, record, rights, parent } = state;
+    if (rights !== null) file = narrowedFile(file, [rights], []);
+    // The directory that it was in has been narrowed already.
+    const hasStayed = point.era === era && record.links.some(([dir]) => parents.has(dir));
+    if (hasStayed || parent === null) continue;
+    const { own, above } = barriers.of(parent.point, parent.ino);
+    const closed = [...above, ...own].filter(isClosed).map(({ record }) => rightsOf(record));
+    if (closed.length > 0) file = narrowedFile(file, [...closed, rightsOf(file)], line());
+  }
+  return file;
+}
+
 /**
  * Narrows the plan, and tells of that in one note. With `keepsRights`, it only tells which
  * directories are opened again.
@@ -72,8 +110,18 @@ export async function closeAsLater(options: PlanOptions, keepsRights: boolean): 
     first ??= path;
     last = path;
   }
+  for (const { path, era } of keepsRights ? [] : plan.filePaths()) {
+    await pause();
+    const file = plan.itemAt(path)!.record;
+    const record = fileBehind(history, barriers, era, file, () => lineAbove(plan, path));
+    if (record === file) continue;
+    plan.setFileRecord(path, record);
+    count++;
+    first ??= path;
+  }
   if (first === undefined) return;
-  const which = count === 1 ? "it was" : `it is the first of ${count} directories that were`;
+  const kinds = keepsRights ? "directories" : "paths";
+  const which = count === 1 ? "it was" : `it is the first of ${count} ${kinds} that were`;
   const outcome = keepsRights
     ? "what is restored has the old rights, and so is open again"
     : "what is written is closed as far. --old-permissions leaves it open";

@@ -239,6 +239,20 @@ export class RestorePlan {
     this.tables.run("UPDATE plan SET item = ? WHERE path = ?", item, escaped(path));
   }
 
+  /** Replaces the record of an inode other than a directory, under all of its names. */
+  setFileRecord(path: string, record: InodeRecord): void {
+    const row = this.#find(path)!, item = encodeItem({ ...itemIn(row)!, record });
+    this.tables.run("UPDATE plan SET item = ? WHERE inode = ?", item, row.inode);
+  }
+
+  /** Yields the paths that are not directories. */
+  *filePaths(): Generator<{ path: string; era: number }> {
+    const sql = "SELECT id, path, era FROM plan WHERE NOT isDir";
+    for (const { path, era } of this.tables.paged<PlanRow>(sql, "id")) {
+      yield { path: unescaped(path), era };
+    }
+  }
+
   #addOrigin(path: string, era: number, { ino }: InodeRecord): void {
     this.tables.run("REPLACE INTO plan_origins VALUES (?, ?, ?)", escaped(path), era, ino);
   }

@@ -192,6 +192,70 @@ exportTest("the destination is closed like the root and its ancestors", async (p
   }
 });
 
+const setMode = (s: Scene, mode: number, path = "open/f") => s.edit(path).mode = 0o100000 | mode;
+
+/** Records `open/f` with the mode 664, and then `change`. Returns the time of the first point. */
+async function fileChangedLater(change: (s: Scene) => void): Promise<[Scene, number]> {
+  const s = await archived({});
+  setMode(s, 0o664);
+  await s.run();
+  const at = s.now;
+  s.now += 1000;
+  change(s);
+  await s.run();
+  return [s, at];
+}
+
+const FILE_CHANGES: Record<string, [change: (s: Scene) => void, restored: number]> = {
+  "closed": [(s) => setMode(s, 0o400), 0o600],
+  "closed to others": [(s) => setMode(s, 0o640), 0o660],
+  "given to another group": [
+    (s) => Object.assign(s.edit("open/f"), { mode: 0o100640, gid: 9 }),
+    0o600,
+  ],
+  "made read-only": [(s) => setMode(s, 0o444), 0o664],
+  "given to another owner": [(s) => s.edit("open/f").uid = 9, 0o664],
+  "replaced by a closed one": [(s) => {
+    s.remove("open/f");
+    s.put("open/f", "later");
+    setMode(s, 0o600);
+  }, 0o600],
+  "moved into a closed directory": [(s) => {
+    s.move("open/f", "d/f");
+    chmod(s, "d", 0o700);
+  }, 0o600],
+  "closed only by its directory": [(s) => chmod(s, "open", 0o700), 0o664],
+};
+
+for (const [what, [change, mode]] of Object.entries(FILE_CHANGES)) {
+  Deno.test(`a file that was later ${what} comes back with mode ${mode.toString(8)}`, async () => {
+    const [s, at] = await fileChangedLater(change), request = { paths: ["open"], at };
+    assert.deepEqual(await s.restore({ ...request, to: "new" }), []);
+    assert.deepEqual(await s.restore({ ...request, to: "old", oldPermissions: true }), []);
+    assert.deepEqual([modeOf(s, "new/open/f"), modeOf(s, "old/open/f")], [mode, 0o664]);
+  });
+}
+
+Deno.test("a file that was opened and copied after the last point comes back open", async () => {
+  const [s] = await fileChangedLater((s) => setMode(s, 0o600));
+  s.now += 1000;
+  s.put("open/f", "public");
+  setMode(s, 0o644);
+  await s.copy();
+  assert.deepEqual(await s.restore({ paths: ["open/f"], to: "new" }), []);
+  assert.equal(modeOf(s, "new/open/f"), 0o644);
+});
+
+exportTest("a file that was closed later is closed", async (place) => {
+  const [s, at] = await fileChangedLater((s) => setMode(s, 0o600));
+  for (const form of ["directory", "tar"] as const) {
+    assert.deepEqual(await place.export(s.env(), form, { at }), []);
+    assert.match(place.said.join("\n"), /^open.f: it was closed later.*--old-permissions/m);
+    if (form === "tar") place.unpack();
+    assert.equal(place.sh("stat -c %a out/open/f"), "600\n");
+  }
+});
+
 Deno.test("--old-permissions restores in place after the root was closed by mistake", async () => {
   const [s, at] = await changedLater((s) => chmod(s, "", 0o700));
   chmod(s, "", 0o755);
