@@ -225,6 +225,12 @@ groups:
         labels: { severity: warning, reason: rules_flawed }
         annotations:
           summary: "{{ $labels.mountpoint }}: some files have no rule, or a rule never applies; run scoutfs archive status"
+      - alert: ScoutfsArchiveSettingUnresolved
+        expr: scoutfs_archive_problem{reason="setting_unresolved"} > 0
+        for: 10m
+        labels: { severity: warning, reason: setting_unresolved }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a user or path in the configuration no longer fits; run scoutfs archive status"
       - alert: ScoutfsArchiveVerifyingBehind
         expr: scoutfs_archive_problem{reason="verifying_behind"} > 0
         labels: { severity: warning, reason: verifying_behind }

@@ -13,7 +13,9 @@ import {
   parseConfig,
   type TargetSettings,
   type UserLookup,
+  withFlaws,
 } from "../base/policy/config.ts";
+import { findFlaw, type Flaw } from "../base/policy/flaws.ts";
 import { sourceOpener } from "../stored/sources/readers.ts";
 import { errnoOfCall } from "../stored/targets/disk_file.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
@@ -32,8 +34,8 @@ import { localOffset } from "../../fs/sys/time_zone.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
 import { AgentFiles, warnIfOffline, warnOfOfflineKeys } from "./agent_files.ts";
 import type { CommandContext } from "./context.ts";
-import { placeOf } from "./places.ts";
-import { uidOf } from "./users.ts";
+import { placeOf, whyUnwritable } from "./places.ts";
+import { blockingUsers } from "./users.ts";
 import { systemWallClock } from "./wall_clock.ts";
 
 export interface HostEnv extends ArchiveEnv, AsyncDisposable {
@@ -62,30 +64,41 @@ export function configBytes(path: string): Uint8Array {
 export const configBytesInBackground = (path: string): Promise<Uint8Array> =>
   Deno.readFile(runtimePath(path)).catch((e) => Promise.reject(unreadableConfig(path, e)));
 
-export const readConfig = (path: string, users: UserLookup = uidOf): Config =>
+export const readConfig = (path: string, users: UserLookup = blockingUsers()): Config =>
   parseConfig(path, configBytes(path), users);
 
 /**
- * Throws if the spool, the index, a target or a key is on the volume's `device`. `parseConfig` only
- * compares paths, and so misses symbolic links and bind mounts. The volume has just answered, so a
- * path that hangs must be on another filesystem. Returns whether all paths have answered.
+ * Adds a flaw for the spool, the index, and each target or key that is on the volume's `device`.
+ * `parseConfig` only compares paths, and so misses symbolic links and bind mounts. The volume has
+ * just answered, so a path that hangs must be on another filesystem.
  */
-export async function requireOutside({ spool, index, targets }: Config, device: number) {
-  const places = new Map([["spool", spool]]);
-  if (index !== spool) places.set("index", index);
-  for (const [name, t] of targets) if ("directory" in t) places.set(`target ${name}`, t.directory);
-  for (const [name, t] of targets) if ("drives" in t) places.set(`target ${name}`, t.records);
+export async function withPlacesChecked(config: Config, device: number) {
+  const { spool, index, targets } = config;
+  const places: [what: string, path: string, kind: Flaw["kind"], name?: string][] = [
+    ["spool", spool, "spool"],
+  ];
+  if (index !== spool) places.push(["index", index, "index"]);
   for (const [name, t] of targets) {
-    if (t.encrypt) places.set(`the key of target ${name}`, t.encrypt);
+    if ("directory" in t) places.push([`target ${name}`, t.directory, "target", name]);
+    if ("drives" in t) places.push([`target ${name}`, t.records, "target", name]);
+    if (t.encrypt) places.push([`the key of target ${name}`, t.encrypt, "target", name]);
   }
-  const checks = places.entries().map(async ([what, path]) => {
-    const place = await placeOf(path);
-    if (place?.device === device) {
-      throw new FsError(EINVAL, `${what}: ${path} ${IN_THE_VOLUME}`);
-    }
-    return place !== null;
-  });
-  return (await Promise.all(checks)).every(Boolean);
+  const found = await Promise.all(places.map(([, path]) => placeOf(path)));
+  const flaws = places.filter((_, i) => found[i]?.device === device).map((
+    [what, path, kind, name],
+  ): Flaw => ({ kind, ...name && { name }, message: `${what}: ${path} ${IN_THE_VOLUME}` }));
+  // Work goes on without an index, only more slowly, so no failing job would name this setting.
+  const why = index !== spool && found[1] !== null ? await whyUnwritable(index) : null;
+  if (why !== null) flaws.push({ kind: "index", message: `index: ${index}: ${why}` });
+  return { config: withFlaws(config, flaws), haveAnswered: !found.includes(null) };
+}
+
+/** Returns the directories that the spool must not use, each with the reason. */
+export function barredDirectories(config: Config): Map<string, string> {
+  return new Map((["spool", "index"] as const).flatMap((kind) => {
+    const flaw = findFlaw(config.policy, kind);
+    return flaw === undefined ? [] : [[config[kind], flaw.message] as const];
+  }));
 }
 
 /**
@@ -114,10 +127,11 @@ export async function openEnv(
 ): Promise<HostEnv> {
   returnLargeBuffers();
   if (typeof from === "string") await warnIfOffline(from, monitor);
-  const config = typeof from === "string" ? readConfig(from) : from;
+  const parsed = typeof from === "string" ? readConfig(from) : from;
   await using opening = new AsyncDisposableStack();
-  const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
-  const { device } = await volume.mount.stat(), haveAnswered = await requireOutside(config, device);
+  const volume = opening.use(await openMountedVolume(parsed.mount, { blocking }));
+  const { device } = await volume.mount.stat();
+  const { config, haveAnswered } = await withPlacesChecked(parsed, device);
   await warnOfOfflineKeys(config, device, monitor);
   const env = openTargets(config, monitor, signal, volume.fsid, opening.move());
   // Count the time that a path has already hung towards its target's timeout.
@@ -148,6 +162,7 @@ export function openTargets(
       clock,
       config.index,
       (line) => monitor.log(line),
+      barredDirectories(config),
     );
   const around = { spool, clock, random: new SystemRandom(), monitor };
   const forTargets = {

@@ -11,7 +11,7 @@ import { ElsewhereTarget } from "../base/elsewhere.ts";
 import type { Configured } from "../base/env.ts";
 import type { Target } from "../base/target.ts";
 import type { Config } from "../base/policy/config.ts";
-import { type HostEnv, openTargets } from "./env.ts";
+import { barredDirectories, type HostEnv, openTargets } from "./env.ts";
 
 /** Returns all settings that an open target depends on, except the spool. */
 function fingerprintOf({ targets }: Configured, config: Config, name: string): unknown {
@@ -43,9 +43,11 @@ export class OpenTargets implements AsyncDisposable {
     const fresh = opening.use(openTargets(config, monitor, signal, this.owner));
     const isSame = (name: string) =>
       isDeepStrictEqual(fingerprintOf(fresh, config, name), fingerprintOf(inForce, old, name));
-    const hasSameSpool = config.spool === old.spool && config.index === old.index;
+    const hasMoved = config.spool !== old.spool || config.index !== old.index;
     // Test a new spool: `freeBytes` creates the directory, or throws the reason why it cannot.
-    if (!hasSameSpool) fresh.spool.freeBytes();
+    if (hasMoved) fresh.spool.freeBytes();
+    const hasSameSpool = !hasMoved &&
+      isDeepStrictEqual(barredDirectories(config), barredDirectories(old));
     const targets = new Map(fresh.targets);
     for (const name of targets.keys()) {
       if (hasSameSpool && isSame(name)) targets.set(name, inForce.targets.get(name)!);

@@ -6,9 +6,10 @@
  * Invariant: a path that hangs occupies one thread, however often it is asked for.
  */
 
+import { access, constants } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { errnoOfCall, reasonOfCall } from "../stored/targets/disk_file.ts";
-import { ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR } from "../../format/errno.ts";
+import { ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR, EROFS } from "../../format/errno.ts";
 
 const DEADLINE_MS = 3000;
 /** The errors which prove that a path leads to no file. */
@@ -52,6 +53,21 @@ export function placeOf(path: string): Promise<Place | null> {
     });
   }
   return running.get(path)!;
+}
+
+/**
+ * Returns why not even root could create files in `directory`, which need not exist yet, or null.
+ * Call it only for a path that has just answered.
+ */
+export async function whyUnwritable(directory: string): Promise<string | null> {
+  try {
+    await access(`${directory}/`, constants.W_OK);
+    return null;
+  } catch (e) {
+    const errno = errnoOfCall(e);
+    if (errno === ENOENT) return await whyUnwritable(dirname(directory));
+    return [...NO_FILE, EROFS].includes(errno) ? reasonOfCall(e) : null;
+  }
 }
 
 /** Resolves each path's symbolic links. A path that does not answer stays as it is. */

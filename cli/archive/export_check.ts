@@ -7,6 +7,7 @@
  */
 
 import type { Config } from "../../archive/base/policy/config.ts";
+import { requireNoFlaw } from "../../archive/base/policy/flaws.ts";
 import { openEnv, readConfig } from "../../archive/host/env.ts";
 import { uncopied } from "../../archive/service/status/status.ts";
 import { askForCommits } from "../../archive/stored/state/barrier.ts";
@@ -107,8 +108,13 @@ export async function checkVolume(
     if (!(e instanceof FsError)) throw e;
     throw new FsError(e.errno, `cannot check ${mount} for newer files: ${e.message}; ${AS_IT_IS}`);
   };
-  // A monitor of its own keeps the warnings about a host's agent out of an export.
-  const open = async () => await openEnv(readConfig(file), new Monitor(() => {}));
+  const open = async () => {
+    const config = readConfig(file);
+    // Only a file's rule tells whether its copy is missing.
+    requireNoFlaw(config.policy, "unknown user");
+    // A monitor of its own keeps the warnings about a host's agent out of an export.
+    return await openEnv(config, new Monitor(() => {}));
+  };
   const env = await unlessLate(
     open().catch((e: unknown) => {
       const isAbsent = e instanceof FsError && e.errno !== ENOTCONN &&

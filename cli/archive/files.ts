@@ -1,7 +1,7 @@
 /** `scoutfs archive copy`, `release`, `stage` and `rescan`. */
 
 import { type CommandOptions, rescan } from "../../archive/agent/commands.ts";
-import { requireSoundRules } from "../../archive/base/policy/policy.ts";
+import { requireSoundRules } from "../../archive/base/policy/flaws.ts";
 import type { Outcome } from "../../archive/stored/copies/survey.ts";
 import { type Archive, openArchive } from "../../archive/stored/state/home.ts";
 import { envOf, type HostEnv } from "../../archive/host/env.ts";

@@ -4,7 +4,7 @@ import { dirname, resolve } from "node:path";
 import { isTargetFailure } from "../../archive/base/errors.ts";
 import { NEWEST_FORMAT } from "../../archive/base/format.ts";
 import { type Config, parseConfig } from "../../archive/base/policy/config.ts";
-import { requireSoundRules } from "../../archive/base/policy/policy.ts";
+import { requireNoNewFlaw } from "../../archive/base/policy/flaws.ts";
 import { DEFAULT_SPOOL } from "../../archive/base/policy/schema.ts";
 import { extendLocksIfDue } from "../../archive/upkeep/reclaim/locks.ts";
 import { Home } from "../../archive/stored/state/home.ts";
@@ -16,7 +16,7 @@ import { exists, removeFile } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
 import { placeOf } from "../../archive/host/places.ts";
-import { uidOf } from "../../archive/host/users.ts";
+import { blockingUsers } from "../../archive/host/users.ts";
 import { requirePrivateCredentials } from "./credentials.ts";
 import type { DryRun, Report } from "./report.ts";
 import {
@@ -216,8 +216,10 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
       "--s3 needs --encrypt with a key file, or --plain to let the bucket's provider read all files",
     );
   }
-  const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
-  requireSoundRules(config.policy);
+  const config = text === null
+    ? readConfig(path)
+    : parseConfig(path, bytesOfText(text), blockingUsers());
+  requireNoNewFlaw(config.policy);
   requireLockedPoints(config);
   const unknown = replace.find((name) => !config.targets.has(name));
   if (unknown !== undefined) throw invalidValue(`${path} has no target ${unknown}`);
@@ -226,6 +228,7 @@ export async function init(report: Report, options: InitOptions): Promise<void> 
     if ("s3" in one && one.credentials !== undefined) requirePrivateCredentials(one.credentials);
   }
   await using env = await openEnv(config, report.monitor);
+  requireNoNewFlaw(env.policy);
   if (!options.plain) await requirePrivateTransport(env);
   if (!options.systemDisk) await requireCopyElsewhere(config);
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };

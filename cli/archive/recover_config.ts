@@ -17,7 +17,6 @@ import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "../../archive/host/env.ts";
-import { uidOf } from "../../archive/host/users.ts";
 import { timeText } from "./progress.ts";
 import type { Report } from "./report.ts";
 
@@ -48,7 +47,7 @@ function configOf(
     compress: compress ? "zstd" : undefined,
   };
   const text = stringify({ mount: "/nonexistent", target: { given } });
-  return parseConfig("the options", bytesOfText(text), uidOf);
+  return parseConfig("the options", bytesOfText(text), () => null);
 }
 
 async function storedOn(target: Target, number: string | undefined) {
@@ -80,7 +79,10 @@ function inTermsOfOptions({ lacks, errno }: SettingError): FsError {
  */
 export async function recoverConfig(report: Report, options: Options): Promise<void> {
   const given = configOf(options), failures: FsError[] = [], found = [];
-  await using env = openTargets(given ?? readConfig(report.options.config), report.monitor);
+  await using env = openTargets(
+    given ?? readConfig(report.options.config, () => 0),
+    report.monitor,
+  );
   for (const target of env.targets.values()) {
     const stored = await storedOn(target, options.number).catch(rethrowIfFatal);
     if (stored instanceof SettingError && given !== null) throw inTermsOfOptions(stored);

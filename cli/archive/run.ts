@@ -3,7 +3,7 @@
 import { runOnce } from "../../archive/agent/run.ts";
 import { rethrowIfFatal } from "../../archive/base/errors.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
-import { requireSoundRules } from "../../archive/base/policy/policy.ts";
+import { requireSoundRules } from "../../archive/base/policy/flaws.ts";
 import { openArchive } from "../../archive/stored/state/home.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";

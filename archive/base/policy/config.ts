@@ -5,9 +5,10 @@
 
 import * as v from "valibot";
 import { type KeyPath, suggestion, TomlDocument } from "./document.ts";
+import { type Flaw, requireNoFlaw } from "./flaws.ts";
 import { GlobError } from "./glob_syntax.ts";
 import { globAlikeBelow, globMatcher } from "./globs.ts";
-import { type Policy, requireSoundRules, type Rule } from "./policy.ts";
+import type { Policy, Rule, RuleInput } from "./policy.ts";
 import {
   bucketAddress,
   DIRECTORY,
@@ -39,8 +40,16 @@ export interface Config {
   readonly policy: Policy;
 }
 
-/** Returns the uid of a user name, or null if there is no such user. */
-export type UserLookup = (name: string) => number | null;
+/** A user whom the name service does not know now. */
+export interface MissingUser {
+  /** Whether the name service has given no answer at all. */
+  readonly isSilent: boolean;
+  /** The uid that the name had when this host last looked it up. */
+  readonly lastUid: number | null;
+}
+
+/** Returns the uid of a user name. Null stands for a missing user of whom nothing is known. */
+export type UserLookup = (name: string) => number | MissingUser | null;
 
 const TAPE_KEYS = ["changer", "drives", "barcodes"];
 const CHEAP_AUDIT_INODES = 10_000;
@@ -181,6 +190,8 @@ function targetsOf(file: TomlDocument, table: object, mount: string): Config["ta
 interface ConfigContext extends Pick<Config, "mount" | "targets"> {
   readonly file: TomlDocument;
   readonly uidOf: UserLookup;
+  /** Collects the flaws of the rules. */
+  readonly flaws: Flaw[];
 }
 
 /** Validates the target names in `given` and returns them. The default is all targets. */
@@ -208,16 +219,52 @@ function matcherOf({ file, mount }: ConfigContext, keyPath: KeyPath, pattern: st
   }
 }
 
+function userFlawOf(file: TomlDocument, keyPath: KeyPath, name: string, user: MissingUser): Flaw {
+  const { isSilent, lastUid } = user;
+  const what = isSilent
+    ? `cannot look up user '${name}': the name service does not answer`
+    : `unknown user '${name}'`;
+  const stops = lastUid === null
+    ? "no file that this rule might cover is released, and nothing is reclaimed"
+    : `this rule's files of uid ${lastUid} are not released`;
+  const cure = `if the account is gone, write ${lastUid ?? "its uid"} in place of the name`;
+  const { message } = file.mistake(keyPath, `rule.user: ${what}, so ${stops}; ${cure}`);
+  return { kind: lastUid === null ? "unknown user" : "former user", name, message };
+}
+
+/** One of a rule's users. `uid` is null if the user cannot be looked up, and never could. */
+interface RuleUser {
+  readonly name: string;
+  readonly uid: number | null;
+  readonly flaw?: Flaw;
+}
+
+function userOf({ file, uidOf, flaws }: ConfigContext, keyPath: KeyPath, name: string): RuleUser {
+  const found = /^\d+$/.test(name) ? Number(name) : uidOf(name);
+  if (typeof found === "number") return { name, uid: found };
+  const missing = found ?? { isSilent: false, lastUid: null };
+  const flaw = userFlawOf(file, keyPath, name, missing);
+  flaws.push(flaw);
+  return { name, uid: missing.lastUid, flaw };
+}
+
 function ruleOf(context: ConfigContext, rule: RuleSettings, nr: number): Rule {
-  const { file, mount, uidOf } = context;
+  const { mount } = context;
   const globs = rule.path?.map((pattern, i) =>
     matcherOf(context, ["rule", nr, "path", i], pattern)
   );
   const comparisons = rule.path?.map((pattern) => globAlikeBelow(pattern, mount)) ?? [];
-  const uids = rule.user?.map((user, i) =>
-    (/^\d+$/.test(user) ? Number(user) : uidOf(user)) ??
-      refuse(file, ["rule", nr, "user", i], `unknown user '${user}'`)
-  );
+  const users = rule.user?.map((name, i) => userOf(context, ["rule", nr, "user", i], name));
+  const uids = users?.map(({ uid, name }) => uid ?? name);
+  const meetsTheRest = ({ path, size, project }: RuleInput) =>
+    (rule.project?.includes(project) ?? true) &&
+    (rule.size?.every(({ holds }) => holds(size)) ?? true) &&
+    (globs?.some((matches) => matches(path)) ?? true);
+  const doubtAbout = (file: RuleInput) => {
+    const owner = users!.find(({ uid }) => uid === file.uid) ??
+      users!.find(({ uid }) => uid === null);
+    return owner?.flaw && meetsTheRest(file) ? owner.flaw : undefined;
+  };
   return {
     copies: targetNames(context, ["rule", nr, "copies"], rule.copies),
     release: rule.release,
@@ -234,10 +281,8 @@ function ruleOf(context: ConfigContext, rule: RuleSettings, nr: number): Rule {
     namedMount: rule.path?.some((pattern) => pattern.includes(mount)) ? mount : undefined,
     usesOwner: uids !== undefined || rule.project !== undefined,
     isAlikeBelow: (a, b) => comparisons.every((isAlike) => isAlike(a, b)),
-    matches: ({ path, size, uid, project }) =>
-      (uids?.includes(uid) ?? true) && (rule.project?.includes(project) ?? true) &&
-      (rule.size?.every(({ holds }) => holds(size)) ?? true) &&
-      (globs?.some((matches) => matches(path)) ?? true),
+    matches: (file) => (uids?.includes(file.uid) ?? true) && meetsTheRest(file),
+    ...users?.some(({ flaw }) => flaw) && { doubtAbout },
   };
 }
 
@@ -245,7 +290,7 @@ const hasConditions = ({ path, size, user, project }: RuleSettings): boolean =>
   [path, size, user, project].some((condition) => condition !== undefined);
 
 /** Returns the mistake if the rules leave a file without a rule, or a rule without files. */
-function flawOf({ file, targets }: ConfigContext, rules: readonly RuleSettings[]) {
+function orderMistakeOf({ file, targets }: ConfigContext, rules: readonly RuleSettings[]) {
   const general = rules.findIndex((rule) => !hasConditions(rule)), last = rules.length - 1;
   if (general === last) return undefined;
   if (general >= 0) {
@@ -261,7 +306,15 @@ function flawOf({ file, targets }: ConfigContext, rules: readonly RuleSettings[]
     .message;
 }
 
-/** Throws EINVAL for the first mistake, usually as `NAME:LINE: KEY: what is wrong`. */
+export function withFlaws(config: Config, more: readonly Flaw[]): Config {
+  const { policy } = config, flaws = [...policy.flaws ?? [], ...more];
+  return more.length === 0 ? config : { ...config, policy: { ...policy, flaws } };
+}
+
+/**
+ * Throws EINVAL for the first mistake, usually as `NAME:LINE: KEY: what is wrong`. What can be
+ * understood, but not followed, goes into the policy's `flaws` instead.
+ */
 export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup): Config {
   const file = new TomlDocument(name, bytes), given = checked(file, [], FILE, file.value);
   const { mount, spool, index = spool, catalog } = given;
@@ -270,9 +323,11 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
   if (given.audit.share === 0) refuse(file, ["audit", "share"], "must be more than 0%");
   const { above, down_to: downTo = Math.max(0, above - WATERMARK_GAP) } = given.release;
   if (downTo > above) refuse(file, ["release", "down_to"], "must not be more than release.above");
-  const targets = targetsOf(file, given.target, mount), context = { file, mount, targets, uidOf };
+  const targets = targetsOf(file, given.target, mount), flaws: Flaw[] = [];
+  const context = { file, mount, targets, uidOf, flaws };
   const rules = given.rule.length > 0 ? given.rule : [{ release: true }];
-  const rulesFlaw = flawOf(context, rules);
+  const message = orderMistakeOf(context, rules);
+  if (message !== undefined) flaws.push({ kind: "rules", message });
   const policy: Policy = {
     text: portableText(file),
     settleMs: given.settle,
@@ -319,11 +374,11 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
       cheapInodes: CHEAP_AUDIT_INODES,
     },
     rules: rules.map((rule, nr) => ruleOf(context, rule, nr)),
-    ...rulesFlaw !== undefined && { rulesFlaw },
+    ...flaws.length > 0 && { flaws },
     agentFiles: [name, ...targets.values().flatMap(filesOf)],
   };
   if (policy.rules.every(({ copies }) => copies.length === 0)) {
-    requireSoundRules(policy);
+    requireNoFlaw(policy, "rules");
     refuse(file, ["rule", rules.length - 1], "no file would be copied: name a target in `copies`");
   }
   const { metrics = null, user_questions: userQuestions } = given;

@@ -3,8 +3,7 @@
  * file. config.ts builds the policy from the configuration file.
  */
 
-import { EINVAL } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
+import type { Flaw } from "./flaws.ts";
 
 export interface RuleInput {
   /** The path relative to the volume's root, without a leading slash. */
@@ -16,6 +15,11 @@ export interface RuleInput {
 
 export interface Rule {
   matches(file: RuleInput): boolean;
+  /**
+   * Returns the flaw, if the file may belong to a user of this rule who cannot be looked up, and
+   * meets the other conditions. Only a rule with such a user has this function.
+   */
+  readonly doubtAbout?: (file: RuleInput) => Flaw | undefined;
   /** The conditions that `matches` tests, as a text that changes whenever they change. */
   readonly conditions: string;
   readonly usesPath: boolean;
@@ -136,17 +140,9 @@ export interface Policy {
    * matches none gets no copies.
    */
   readonly rules: readonly Rule[];
-  /**
-   * The message that refuses these rules, unless exactly the last one matches every file. An agent
-   * that finds such rules when it starts still works by them, since readers depend on it.
-   */
-  readonly rulesFlaw?: string;
+  readonly flaws?: readonly Flaw[];
   /** The paths of the files that the agent needs in order to stage. They are never released. */
   readonly agentFiles?: readonly string[];
-}
-
-export function requireSoundRules({ rulesFlaw }: Policy): void {
-  if (rulesFlaw !== undefined) throw new FsError(EINVAL, rulesFlaw);
 }
 
 export interface EffectiveRule extends Pick<Rule, "copies" | "release" | "stage" | "keepOnline"> {
@@ -157,6 +153,8 @@ export interface EffectiveRule extends Pick<Rule, "copies" | "release" | "stage"
    * a rule's number changes when rules are added or reordered.
    */
   readonly stagePerDay?: { readonly conditions: string; readonly bytes: number };
+  /** Set if the file's rule depends on a user who cannot be looked up. */
+  readonly doubt?: Flaw;
 }
 
 /**
@@ -170,8 +168,20 @@ export function effectiveRule(
 ): EffectiveRule {
   const numberOf = (path: string) =>
     policy.rules.findIndex((rule) => rule.matches({ path, size, uid, project })) + 1;
-  if (paths.length !== 1) return combined(policy, paths.map(numberOf));
-  const known = singleRules.get(policy) ?? [], nr = numberOf(paths[0]);
+  const numbers = paths.map(numberOf);
+  const rule = paths.length === 1 ? singleRule(policy, numbers[0]) : combined(policy, numbers);
+  if (!policy.flaws?.length) return rule;
+  // Only the rules up to the one that matches can change the outcome.
+  const doubts = paths.flatMap((path, i) =>
+    policy.rules.slice(0, numbers[i] || undefined)
+      .flatMap((one) => one.doubtAbout?.({ path, size, uid, project }) ?? [])
+  );
+  const doubt = doubts.find(({ kind }) => kind === "unknown user") ?? doubts.at(0);
+  return doubt === undefined ? rule : { ...rule, doubt };
+}
+
+function singleRule(policy: Policy, nr: number): EffectiveRule {
+  const known = singleRules.get(policy) ?? [];
   if (known.length === 0) singleRules.set(policy, known);
   return known[nr] ??= combined(policy, [nr]);
 }

@@ -2,9 +2,12 @@
  * The daemon behind `archive run`. It runs the agent, its socket and its metrics, and reloads the
  * configuration. When the mount goes away, the daemon waits for a new mount and continues.
  *
- * Invariant: while it waits, the daemon keeps nothing open in the old mount, so that mount can end.
+ * Invariants:
+ * - While it waits, the daemon keeps nothing open in the old mount, so that mount can end.
+ * - A setting that no longer fits (base/policy/flaws.ts) has an alert, and is tried again.
  */
 
+import { lookup } from "node:dns/promises";
 import { resolve } from "node:path";
 import { runAgent } from "../../agent/run.ts";
 import { inBackground } from "../../agent/background.ts";
@@ -14,18 +17,21 @@ import type { Monitor } from "../../base/monitor.ts";
 import { inStep } from "../../base/pauses.ts";
 import { FailureLog } from "../../transfer/nodes/failure_log.ts";
 import { type Config, parseConfig } from "../../base/policy/config.ts";
+import type { Flaw } from "../../base/policy/flaws.ts";
 import { openArchive } from "../../stored/state/home.ts";
 import { startLauncher } from "../../stored/targets/launcher.ts";
+import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { parseAddress } from "../../../fs/sys/listen_address.ts";
 import { mountAt } from "../../../fs/sys/mount_table.ts";
 import { realPath } from "../../../fs/sys/paths.ts";
 import { pause } from "../../../fs/sys/pause.ts";
 import { CopyInForce } from "../config_in_force.ts";
-import { ConfigWatch } from "./config_watch.ts";
+import { ConfigWatch, RETRY_MS } from "./config_watch.ts";
 import { configBytes, openEnv } from "../env.ts";
-import { uidOf, withUsers } from "../users.ts";
+import { blockingUsers, withUsers } from "../users.ts";
 import { QuestionService } from "../sockets/question_server.ts";
-import { Reloader, requireOneKeeper } from "./reload.ts";
+import { canGoStale, Reloader, yieldingTo } from "./reload.ts";
 import { RequestCalls } from "../sockets/request_server.ts";
 import { socketNamesOf } from "../sockets/socket_client.ts";
 import { SocketServer } from "../sockets/socket_server.ts";
@@ -34,6 +40,8 @@ import { systemWallClock } from "../wall_clock.ts";
 const MOUNT_POLL_MS = 500, UNMOUNT_POLL_MS = 1000;
 /** How long the daemon waits at its end for the scrapes that are under way. */
 const METRICS_STOP_MS = 1000;
+/** The pause between two lookups of the users and the keeper, while all settings fit. */
+const RECHECK_MS = 60_000;
 
 export const failureLogOf = (monitor: Monitor): FailureLog =>
   new FailureLog(monitor, Date.now, { host: Deno.hostname(), pid: Deno.pid });
@@ -55,14 +63,20 @@ function whenUnmounted(path: string, device: string | undefined, act: () => void
 export class AgentDaemon implements AsyncDisposable {
   isKeeper = false;
   verdict: ArchiveVerdict | null = null;
-  /** The configuration in use. */
+  /** The configuration in use, without the flaws that only the mount reveals. */
   config: Config;
   /** The contents of the file from which `config` was parsed. */
   #bytes: Uint8Array;
   readonly #path: string;
   readonly #copy: CopyInForce;
   readonly #watch: ConfigWatch;
-  #metrics: { address: string; stop(): Promise<void> } | null = null;
+  #metrics: { stop(): Promise<void> } | null = null;
+  #metricsFlaw: Flaw | null = null;
+  /** The subjects of the alerts about flaws. */
+  #shownFlaws = new Set<string>();
+  #recheckedAt = performance.now();
+  /** `Reloader.yieldsTo`, which must outlast a mount. */
+  #yieldsTo: string | null = null;
   readonly #failures: FailureLog;
   #hasRun = false;
 
@@ -75,7 +89,7 @@ export class AgentDaemon implements AsyncDisposable {
     startLauncher();
     this.#failures = failureLogOf(monitor);
     this.#bytes = configBytes(path);
-    this.config = parseConfig(path, this.#bytes, uidOf);
+    this.config = parseConfig(path, this.#bytes, blockingUsers());
     // Do not resolve symbolic links, because a link may later be pointed at another file.
     this.#path = resolve(path);
     this.#copy = new CopyInForce(path);
@@ -95,7 +109,7 @@ export class AgentDaemon implements AsyncDisposable {
    */
   async run(): Promise<void> {
     const { config, monitor, stop } = this, clock = systemWallClock(stop);
-    await this.#listenAt(config.metrics);
+    await this.#tryListening();
     while (!stop.aborted) {
       await this.#serveMount().catch((e: unknown) => {
         while (e instanceof SuppressedError) e = e.suppressed;
@@ -112,7 +126,7 @@ export class AgentDaemon implements AsyncDisposable {
   async #serveMount(): Promise<never> {
     const { config, monitor, stageOnly } = this, ending = new AbortController();
     const signal = AbortSignal.any([this.stop, ending.signal]);
-    await using env = await openEnv(config, monitor, { signal });
+    await using env = await openEnv(yieldingTo(this.#yieldsTo, config), monitor, { signal });
     // Watch the mount table. After `umount -l` all our calls still work, and we would keep the
     // volume mounted for ever.
     const path = realPath(config.mount), mount = mountAt(path), device = mount?.device;
@@ -122,12 +136,12 @@ export class AgentDaemon implements AsyncDisposable {
       () => ending.abort(new Unmounted("it was unmounted")),
     );
     const archive = await openArchive(env);
-    if (!this.#hasRun) await requireOneKeeper(archive, config);
     this.#hasRun = true;
     monitor.clear("mount");
     monitor.dropAll();
     await using reloader = new Reloader(env, archive);
-    const reloadable = { ...archive, inForce: reloader.inForce };
+    await reloader.yieldIfDue();
+    const reloadable = { ...archive, ...reloader.inForce(), inForce: reloader.inForce };
     using questions = new QuestionService(
       this.#forQuestions(),
       archive.id,
@@ -147,9 +161,9 @@ export class AgentDaemon implements AsyncDisposable {
       await reloader.take(next, isAsked, () => this.#moveMetrics(next.metrics));
       [this.config, this.#bytes] = [next, bytes];
       questions.config = this.#forQuestions();
-    }).catch((e: unknown) => ending.abort(e));
+    }, () => this.#followFlaws(reloader)).catch((e: unknown) => ending.abort(e));
     monitor.log(`serving ${config.mount}${stageOnly ? ", staging only" : ""}`);
-    if (config.policy.rulesFlaw !== undefined) monitor.log(`error: ${config.policy.rulesFlaw}`);
+    this.#showFlaws(reloader);
     const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);
     const onVerdict = (verdict: ArchiveVerdict | null) => void (this.verdict = verdict);
     return await runAgent(reloadable, {
@@ -164,6 +178,33 @@ export class AgentDaemon implements AsyncDisposable {
       ending.abort();
       return reloading;
     });
+  }
+
+  /** Looks again at what the configuration names, if that is due. */
+  async #followFlaws(reloader: Reloader): Promise<void> {
+    const pauseMs = this.#shownFlaws.size > 0 ? RETRY_MS : RECHECK_MS;
+    if (performance.now() >= this.#recheckedAt + pauseMs) {
+      if (this.#metricsFlaw !== null) await this.#tryListening();
+      if (canGoStale(reloader.config)) {
+        this.config = await withUsers((users) => parseConfig(this.#path, this.#bytes, users));
+        // Only the mount can fail here. The jobs report that, and the next round tries again.
+        await reloader.refresh(this.config).catch(rethrowIfFatal);
+      }
+      this.#recheckedAt = performance.now();
+    }
+    this.#showFlaws(reloader);
+  }
+
+  /** Call this often, because an agent that stops being keeper drops all alerts. */
+  #showFlaws({ config: { policy }, yieldsTo }: Reloader): void {
+    this.#yieldsTo = yieldsTo;
+    const flaws = [...policy.flaws ?? [], ...this.#metricsFlaw ? [this.#metricsFlaw] : []];
+    const alerts = new Map(
+      flaws.map(({ kind, name, message }) => [`setting ${kind}${name ? ` ${name}` : ""}`, message]),
+    );
+    for (const subject of this.#shownFlaws) if (!alerts.has(subject)) this.monitor.clear(subject);
+    for (const [subject, message] of alerts) this.monitor.raise(subject, message);
+    this.#shownFlaws = new Set(alerts.keys());
   }
 
   /**
@@ -183,10 +224,20 @@ export class AgentDaemon implements AsyncDisposable {
 
   async #listenAt(address: string | null): Promise<void> {
     await this.#metrics?.stop();
-    this.#metrics = null;
+    this.#metrics = this.#metricsFlaw = null;
     if (address === null) return;
+    // Listening would look the host up too, but blocks the process while a name server is down.
+    await lookup(parseAddress(address).hostname).catch(() => {
+      throw new FsError(EIO, `metrics=${address}: cannot listen: the host's name has no address`);
+    });
     const { serveMetrics } = await import("./metrics.ts");
-    this.#metrics = { address, stop: serveMetrics(address, this) };
+    this.#metrics = { stop: serveMetrics(address, this) };
+  }
+
+  async #tryListening(): Promise<void> {
+    await this.#listenAt(this.config.metrics).catch((e: unknown) => {
+      this.#metricsFlaw = { kind: "metrics", message: rethrowIfFatal(e).message };
+    });
   }
 
   /**
@@ -194,9 +245,9 @@ export class AgentDaemon implements AsyncDisposable {
    * same port.
    */
   async #moveMetrics(address: string | null): Promise<void> {
-    if (address === (this.#metrics?.address ?? null)) return;
+    if (address === this.config.metrics) return;
     await this.#listenAt(address).catch(async (e: unknown) => {
-      await this.#listenAt(this.config.metrics);
+      await this.#tryListening();
       throw e;
     });
   }

@@ -23,7 +23,7 @@ const LOOK_MS = 1000;
  * A refused file is offered again after at least this long. It may have become valid, for example
  * because `init` has labelled a new target or a user was added.
  */
-const RETRY_MS = 10_000;
+export const RETRY_MS = 10_000;
 
 const F_SETSIG = 10, F_SETLEASE = 1024, F_RDLCK = 0, SIGURG = 23;
 
@@ -75,8 +75,11 @@ export class ConfigWatch implements Disposable {
     Deno.removeSignalListener("SIGHUP", this.#ask);
   }
 
-  /** Watches the file until `clock.sleep` rejects, which it does when the daemon stops. */
-  async run(clock: WallClock, take: Take): Promise<never> {
+  /**
+   * Watches the file until `clock.sleep` rejects, which it does when the daemon stops. `afterLook`
+   * is called about once a second, and never during a `take`.
+   */
+  async run(clock: WallClock, take: Take, afterLook?: () => Promise<void>): Promise<never> {
     for (;;) {
       const asked = new Promise<void>((resolve) => this.#endPause = resolve);
       // If the file has changed, wait a full `LOOK_MS` for it to settle. Otherwise use `inStep`,
@@ -87,6 +90,7 @@ export class ConfigWatch implements Disposable {
       // Raise the alert on every round, because an agent that stops being keeper drops all alerts.
       if (this.#refused === null) this.monitor.clear(ALERT);
       else this.monitor.raise(ALERT, this.#refused.line);
+      await afterLook?.();
     }
   }
 

@@ -30,23 +30,17 @@ import { FsError } from "../../../fs/io/errors.ts";
 const NO_USER = -1;
 
 /**
- * Parses the configuration, and tolerates unknown users in its rules. This mount uses the rules
- * only for `stage_per_day`, and its host need not know all users.
+ * Parses the configuration. This mount uses the rules only for `stage_per_day`, so without that
+ * setting its host need not know the users.
  */
 export async function configOfPast(path: string, bytes: Uint8Array, monitor: Monitor) {
   // A later configuration may need lookups, when the targets are open.
   startLauncher();
   const config = parseConfig(path, bytes, () => NO_USER);
   if (!limitsStaging(config.policy)) return config;
-  return await withUsers((uidOf) =>
-    parseConfig(path, bytes, (name) => {
-      const uid = uidOf(name);
-      if (uid === null) {
-        monitor.log(`warning: user '${name}' is unknown here: no rule matches by it`);
-      }
-      return uid ?? NO_USER;
-    })
-  );
+  const resolved = await withUsers((users) => parseConfig(path, bytes, users));
+  for (const { message } of resolved.policy.flaws ?? []) monitor.log(`warning: ${message}`);
+  return resolved;
 }
 
 /**

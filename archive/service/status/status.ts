@@ -3,6 +3,7 @@
  * verdict.ts reduces the archive's status to a verdict. Nothing is written.
  */
 
+import type { Flaw } from "../../base/policy/flaws.ts";
 import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { Position, Volume } from "../../../fs/live/volume.ts";
@@ -106,8 +107,8 @@ export interface ArchiveStatus extends Health {
   /** The number of inodes that could not be read while this status was collected. */
   readonly unreadableInodes: number;
   readonly rules: RulesStatus;
-  /** Why the rules of this host's configuration must be mended, or null. */
-  readonly rulesFlaw: string | null;
+  /** The settings of this host's configuration that cannot be followed. */
+  readonly flaws: readonly Flaw[];
   readonly arePinsApplied: boolean;
   readonly newestPoint: number | null;
   /**
@@ -324,7 +325,7 @@ async function readStatus(
     incompletePacks,
     unreadPacks,
     rules,
-    rulesFlaw: policy.rulesFlaw ?? null,
+    flaws: policy.flaws ?? [],
     arePinsApplied: await arePinsApplied(archive),
     newestPoint,
     unrecordedSince: agents.length > 0 ? null : await unrecordedSince(archive, newestPoint),

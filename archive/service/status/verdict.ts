@@ -10,6 +10,7 @@
  * `scoutfs_archive_problem{reason="ID"}`, and its alert in packaging/alerts.yml.
  */
 
+import { findFlaw } from "../../base/policy/flaws.ts";
 import { writersRoom } from "../../transfer/space/watermarks.ts";
 import { DROPPED_ADVICE, droppedText } from "../../stored/state/dropped.ts";
 import type { ArchiveStatus } from "./status.ts";
@@ -229,7 +230,13 @@ export const REASONS: readonly Reason[] = [
   {
     id: "rules_flawed",
     level: "warning",
-    text: ({ rulesFlaw }) => rulesFlaw ?? false,
+    text: (status) => findFlaw(status, "rules")?.message ?? false,
+  },
+  {
+    id: "setting_unresolved",
+    level: "warning",
+    text: ({ flaws }) =>
+      joined(flaws.flatMap(({ kind, message }) => kind === "rules" ? [] : message)),
   },
   {
     id: "verifying_behind",

@@ -110,7 +110,9 @@ export class Copies {
   async needsPacking({ info, rule, stamp }: CopyCandidate): Promise<boolean> {
     if (rule?.copies.length === 0 || isUnlinked(info)) return false;
     if (rule === null || stamp === null) return true;
-    for (const { pack } of stamp.pieces) if (!await this.serves(pack, rule.copies)) return true;
+    // If another rule may be the file's, a further copy could go where that rule allows none.
+    const names = rule.doubt?.kind === "unknown user" ? [] : rule.copies;
+    for (const { pack } of stamp.pieces) if (!await this.serves(pack, names)) return true;
     return false;
   }
 

@@ -65,6 +65,7 @@ export async function safetyOf(known: Copies, file: SurveyedFile): Promise<Safet
     return judged("lost", "it is offline, and no good copy is known");
   }
   if (rule === null) return judged("unknown", "its directory is being moved");
+  if (rule.doubt?.kind === "unknown user") return judged("unknown", rule.doubt.message);
   if (wanted.length === 0) return judged("safe", null);
   if (file.stamp === null) return judged("short", "it has no copy yet");
   const asked = copies.slice(0, wanted.length);

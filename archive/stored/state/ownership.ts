@@ -17,6 +17,7 @@ import { type Label, type Labelling, LABELS, POINTS, readLabelling } from "../ca
 import { hasObject } from "../catalog/objects.ts";
 import { type ArchiveEnv, newId } from "../../base/env.ts";
 import { isTargetFailure, rethrowIfFatal, TargetError } from "../../base/errors.ts";
+import { findFlaw } from "../../base/policy/flaws.ts";
 import type { Target } from "../../base/target.ts";
 import { type Archive, Home, PREFIX, setRootOnly } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
@@ -150,6 +151,10 @@ const outdatedLabel = (target: Target, { format }: Label): TargetError =>
 export async function requireOwned(archive: Archive, name: string): Promise<string> {
   const target = archive.targets.get(name);
   if (target === undefined) throw new TargetError(name, "unavailable", "it is not configured");
+  const flaw = findFlaw(archive.policy, "target", name);
+  if (flaw !== undefined) {
+    throw new TargetError(name, "unavailable", `it is only read: ${flaw.message}`);
+  }
   const ids = await archive.home.targetIds(archive.targets.keys()), id = ids.get(name) ?? null;
   const [first = name] = ids.entries().find(([, other]) => other === id) ?? [];
   if (first !== name) throw samePlace(target, first);

@@ -6,7 +6,7 @@
 import { statfsSync } from "node:fs";
 import type { DatabaseSync } from "node:sqlite";
 import process from "node:process";
-import { EIO } from "../../../format/errno.ts";
+import { EINVAL, EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { KeptDatabase, Spool, SpoolFile, WallClock } from "../../base/env.ts";
 import { SpoolError } from "../../base/errors.ts";
@@ -24,13 +24,17 @@ const isStopped = (pid: number): boolean =>
   /^State:\s+T/m.test(readFile(`/proc/${pid}/status`) ?? "");
 
 export class DirectorySpool implements Spool {
-  /** Several volumes can share a spool, so the name of each lock file includes `fsid`. */
+  /**
+   * Several volumes can share a spool, so the name of each lock file includes `fsid`. `barred` has
+   * the reason for each of the two paths that must not be used.
+   */
   constructor(
     private readonly path: string,
     private readonly fsid: string,
     private readonly clock: WallClock,
     private readonly keptPath = path,
     private readonly log = (_line: string) => {},
+    private readonly barred: ReadonlyMap<string, string> = new Map(),
   ) {}
 
   freeBytes(): number {
@@ -63,6 +67,7 @@ export class DirectorySpool implements Spool {
   }
 
   keptDatabase(name: string): KeptDatabase {
+    this.#requireAllowed(this.keptPath);
     try {
       return openKeptDatabase(`${this.keptPath}/${name}`);
     } catch (e) {
@@ -94,12 +99,18 @@ export class DirectorySpool implements Spool {
    * time.
    */
   #inDirectory<T>(call: () => T): T {
+    this.#requireAllowed(this.path);
     try {
       Deno.mkdirSync(this.path, { recursive: true, mode: 0o700 });
       return call();
     } catch (e) {
       return this.#fail(e);
     }
+  }
+
+  #requireAllowed(path: string): void {
+    const reason = this.barred.get(path);
+    if (reason !== undefined) throw new SpoolError(EINVAL, reason);
   }
 
   readonly #fail = (e: unknown): never => {

@@ -7,6 +7,7 @@
  * - A release needs a committed stamp of the current version. It also needs every copy that the
  *   rule asks for now, and at least one. Each copy must be verified and still exist on a target
  *   that this volume owns. One of them must have been read recently. Forcing does not change this.
+ * - No release, forced or not, takes a file whose rule depends on a user who cannot be looked up.
  * - An unforced release also needs a rule that allows it, certainty that no pin covers the file,
  *   and that no program can be writing to the file.
  * - If a file's copies cannot be checked, that is an obstacle for this file alone.
@@ -19,6 +20,7 @@ import type { CopiedFile } from "../../base/progress.ts";
 import type { Agent } from "../../agent.ts";
 import { policyInForce } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
+import type { Flaw } from "../../base/policy/flaws.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { safetyOf } from "../../stored/copies/safety.ts";
 import type { SurveyedFile } from "../../stored/copies/survey.ts";
@@ -41,6 +43,7 @@ export type Obstacle =
   | { readonly kind: "open for writing" | "being written" | "being staged" }
   /** The file's rule is unknown while a directory above the file is being moved. */
   | { readonly kind: "being moved" }
+  | { readonly kind: "rule in doubt"; readonly flaw: Flaw }
   | { readonly kind: "pins unreadable" | "records unreadable"; readonly error: FsError }
   /** One of `Policy.agentFiles` cannot be looked up, so the agent may need this file. */
   | { readonly kind: "agent files unknown"; readonly error: FsError }
@@ -156,6 +159,7 @@ export class ReleaseCheck {
       (isForced ? null : await this.#obstacleInPins(file) ?? await this.#obstacleInUse(file));
     if (obstacle !== null) return obstacle;
     if (rule === null) return { kind: "being moved" };
+    if (rule.doubt !== undefined) return { kind: "rule in doubt", flaw: rule.doubt };
     if (isDamaged(info)) return { kind: "damaged" };
     if (stamp === null) {
       return { kind: "lacks copy", targets: rule.copies, reason: "it has no copy yet" };

@@ -85,6 +85,12 @@ function outcomeOf(check: ReleaseCheck, file: SurveyedFile, obstacle: Obstacle):
       return outcome(file, "later", `it is ${obstacle.kind}`);
     case "being moved":
       return outcome(file, "later", "its directory is being moved");
+    case "rule in doubt":
+      return outcome(
+        file,
+        check.purpose === "automatic" ? "excluded" : "failed",
+        obstacle.flaw.message,
+      );
     case "pins unreadable":
       if (obstacle.error.errno === EAGAIN) return outcome(file, "later", obstacle.error.message);
       return outcome(file, "failed", `its pins cannot be read: ${obstacle.error.message}`);
@@ -317,6 +323,7 @@ export const isOpenForWriting = async (agent: Agent, file: SurveyedFile): Promis
 const KEEPS_ONLINE: readonly (Obstacle["kind"] | undefined)[] = [
   "rule has no copies",
   "rule keeps it",
+  "rule in doubt",
   "agent needs it",
   "agent files unknown",
   "pinned",

@@ -124,7 +124,7 @@ async function tidy(agent: Agent, queued: readonly Position[], bytes: number, mo
     const obstacle = await check.obstacleTo(file, "inode");
     // This obstacle holds up every file, so fail the whole pass, which then reports the cause.
     if (obstacle?.kind === "agent files unknown") throw obstacle.error;
-    if (obstacle?.kind === "pins unreadable") continue;
+    if (obstacle?.kind === "pins unreadable" || obstacle?.kind === "rule in doubt") continue;
     if (!isForReleasing(file) || file.stamp === null) changes.push({ ino, remove });
     // Pinned files leave the queue. Otherwise each pass would read all of them again.
     else if (obstacle?.kind === "pinned") {

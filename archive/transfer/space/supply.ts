@@ -153,6 +153,7 @@ export class SupplyCount {
       case "being written":
         return addTo("inUse");
       case "being moved":
+      case "rule in doubt":
       case "agent files unknown":
       case "pins unreadable":
       case "records unreadable":

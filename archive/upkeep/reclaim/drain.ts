@@ -31,6 +31,7 @@ import {
 import { DamageError, isTargetFailure, rethrowIfFatal } from "../../base/errors.ts";
 import { timeText } from "../../base/policy/times.ts";
 import { DeletionMarks } from "../../stored/state/deletion_marks.ts";
+import { requireNoFlaw } from "../../base/policy/flaws.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { requireOwned } from "../../stored/state/ownership.ts";
 import { requireMayMix } from "../../stored/state/unread.ts";
@@ -121,6 +122,7 @@ export async function drain(
   request: DrainRequest,
   announce: (plan: DrainPlan) => void = () => {},
 ): Promise<Drained | null> {
+  requireNoFlaw(archive.policy, "unknown user");
   const to = destinationsOf(archive, request), agent = agentOf(archive), { target } = request;
   using _lock = await archive.spool.lock("reclaim");
   const names = new Set([target, ...to, ...archive.policy.catalog.targets]);

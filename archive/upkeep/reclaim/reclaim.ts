@@ -23,6 +23,7 @@ import { type Problem, problem } from "../../base/job_result.ts";
 import type { StoredProblem } from "../../stored/state/home_values.ts";
 import { type Agent, agentOf } from "../../agent.ts";
 import { nameOf } from "../../stored/copies/survey.ts";
+import { requireNoFlaw } from "../../base/policy/flaws.ts";
 import { timeText } from "../../base/policy/times.ts";
 import { Chain } from "../../stored/points/chain.ts";
 import { lacking } from "../../stored/points/heads.ts";
@@ -250,6 +251,8 @@ class ReclaimPass {
   async requireReady(): Promise<void> {
     const { agent, options: { dryRun, trustsClock } } = this, now = this.#now;
     await this.#gate.requireTerm();
+    // A file that goes by the wrong rule may get no copy, and its earlier one would then expire.
+    requireNoFlaw(agent.policy, "unknown user");
     if (await isRestoreDue(agent)) {
       const why = "this volume has only a part of the archive, so nothing is removed";
       throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);

@@ -1,4 +1,4 @@
-/** A second host's agent is refused where only one host may be the keeper. */
+/** A reload is refused beside another host's agent, where only one host may be the keeper. */
 
 import assert from "node:assert/strict";
 import { parseConfig } from "../../../archive/base/policy/config.ts";

@@ -398,10 +398,10 @@ adminTest(
   chmod +x bin/id; cp bin/id bin/mtx; touch hangs
   (cat $TOML; echo "target.lto = { changer = '/dev/null', drives = ['/dev/nst0'], barcodes = ['A*'], records = '$PWD/lto.db' }") >tape.toml
   fails 1 'the library has not said where' scoutfs archive tape list -c tape.toml & listing=$!
-  start_agent; printf '[[rule]]\nuser = "alice"\n' >>$TOML
+  start_agent; printf '[[rule]]\nuser = "alice"\n[[rule]]\n' >>$TOML
   eventually '[ -e asked.id ]'
   cmp original $MNT/f; is $(grep -c 'stays in force' agent.log) 0
-  eventually "grep -q \"stays in force: cannot look up user 'alice'\" agent.log"
+  eventually "grep -q \"stays in force: .*cannot look up user 'alice'\" agent.log"
   wait $listing; rm hangs; stop_agent; down
 `,
 );

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { parseConfig } from "../../../../archive/base/policy/config.ts";
+import { findFlaw } from "../../../../archive/base/policy/flaws.ts";
 import { effectiveRule } from "../../../../archive/base/policy/policy.ts";
 import {
   DAY_MS,
@@ -135,7 +136,8 @@ Deno.test("a rule matches when all its conditions hold", () => {
 
 Deno.test("exactly the last rule must match every file", () => {
   const flawOf = (...rules: string[]) =>
-    parse(LEAST + rules.map((rule) => `[[rule]]\n${rule}\n`).join("")).policy.rulesFlaw;
+    findFlaw(parse(LEAST + rules.map((rule) => `[[rule]]\n${rule}\n`).join("")).policy, "rules")
+      ?.message;
   for (const condition of ['path = "*.idx"', 'size = "> 1"', "user = 7", "project = 5"]) {
     assert.match(
       flawOf(condition)!,
@@ -145,6 +147,24 @@ Deno.test("exactly the last rule must match every file", () => {
     for (const last of ["", "copies = []"]) assert.equal(flawOf(condition, last), undefined);
   }
   assert.equal(flawOf(), undefined);
+});
+
+Deno.test("a missing user casts doubt on just the files that the rule might cover", () => {
+  const text =
+    `${LEAST}[[rule]]\npath = "first"\n[[rule]]\nuser = ["gone", 7]\nsize = "> 0"\n[[rule]]`;
+  const judged = (lastUid: number | null, file: Partial<typeof FILE>, ...paths: string[]) => {
+    const { policy } = parseConfig("f", Buffer.from(text), () => ({ isSilent: false, lastUid }));
+    assert.match(policy.flaws![0].message, /^f:6: rule.user: unknown user 'gone'/);
+    const { rules, doubt } = effectiveRule(policy, { ...FILE, ...file }, paths);
+    return `${rules} ${doubt?.kind ?? "sure"}`;
+  };
+  assert.equal(judged(null, {}, "a"), "3 unknown user");
+  assert.equal(judged(null, {}, "first", "a"), "1,3 unknown user");
+  assert.equal(judged(null, {}, "first"), "1 sure");
+  assert.equal(judged(null, { size: 0 }, "a"), "3 sure");
+  assert.equal(judged(null, { uid: 7 }, "a"), "2 sure");
+  assert.equal(judged(5, {}, "a"), "3 sure");
+  assert.equal(judged(5, { uid: 5 }, "a"), "2 former user");
 });
 
 Deno.test("of the rules of a file's names, the strictest says how it is staged", () => {
@@ -194,7 +214,6 @@ Deno.test("a mistake is one line, with its place and the nearest right word", ()
     ["copies = []", 'audit.every = "1d"', /^f:11: .*move it above/],
     ["copies = []", 'stage = "hole"', /^f:11: .*did you mean 'whole'/],
     ["copies = []", 'keep_online = "some"', /^f:11: .*not a size/],
-    ["copies = []", 'user = "wwx"', /^f:11: .*unknown user 'wwx'/],
     ['["cloud", "nas"]', '[\n"nas",\n"clowd",\n]', /^f:15: .*did you mean 'cloud'/],
     ['["cloud", "nas"]', '["nas", "nas"]', /^f:13: .*twice/],
   ];

@@ -87,7 +87,7 @@ adminTest(
   start_agent --stage-only; as_user cat $MNT/a/file >/dev/null; stop_agent
   # The limit's rule has another number here.
   sed '/^\[\[rule/,$d' $TOML | cat - rules >past.toml; TOML=past.toml start_past
-  grep -q 'no-such-user.* unknown' past.log
+  grep -q 'unknown user .no-such-user' past.log
   get() { as_user cat past/latest/$1/file >/dev/null; }
   get b; get c; refused 'quota exceeded' get d; get b
   start_agent --stage-only; refused 'quota exceeded' as_user cat $MNT/e/file; stop_agent
