@@ -168,20 +168,32 @@ export class Administrator {
   async #restore(env: ArchiveEnv, request: RestoreRequest): Promise<(string | null)[]> {
     const { world, world: { site, versions } } = this;
     const outdated: (number | undefined)[] = [], damaged: (string | null)[] = [];
+    const tooOpen: [path: string, mode: string][] = [];
     site.disk.commit();
     versions.untold.clear();
     world.note(`restore ${JSON.stringify(request)}`);
     await restore(env, request, ({ kind, path, message }) => {
       world.count(`restore: ${kind}`, `${path}: ${message}`);
       if (kind === "damage" || kind === "no-copy") damaged.push(path);
-      if (kind === "differs") this.claims.toldDifferent(path!);
+      const mode = /lets in more people .*\(owner 0:0, mode (\d+)\)/.exec(message)?.[1];
+      if (mode !== undefined) tooOpen.push([path!, mode]);
+      else if (kind === "differs") this.claims.toldDifferent(path!);
       if (kind === "outdated") outdated.push(site.disk.tree().get(path!)?.ino);
     });
     // A user may have renamed a file before the restore told of it.
     const untold = versions.untold.difference(new Set(outdated));
     const renamed = outdated.filter((ino) => ino === undefined);
     assert.ok(untold.size <= renamed.length, "a restore has not said that contents are earlier");
-    return damaged;
+    if (tooOpen.length === 0) return damaged;
+    // As the restore advises. A snapshot can have a directory more open than the archive has it.
+    for (const [path, mode] of tooOpen) {
+      const node = site.disk.edit(site.disk.tree().get(path)!.ino),
+        closed = 0o40000 | parseInt(mode, 8);
+      assert.notEqual(node.mode, closed, `closing ${path} has not helped`);
+      node.mode = closed;
+      world.count("directories closed for a restore", path);
+    }
+    return [...damaged, ...await this.#restore(env, request)];
   }
 
   async #restoreByName(path: string, version: Version): Promise<void> {
