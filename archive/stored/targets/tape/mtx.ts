@@ -38,6 +38,13 @@ const OF_PLACE = /^(21|3B(?!0E|90))/,
   /** Matches the codes that blame the cartridge or the drive. */
   OF_CARTRIDGE_OR_DRIVE = /^(15|30|3A|3B|53|83)/;
 
+/** For these codes of a refused move, mtx prints only a sentence, and no sense data. */
+const SENTENCES = [
+  ["3B0D", /is Already Full/],
+  ["3A00", /Drive needs offline before move/],
+  ["3003", /Cleaning Cartridge Installed/],
+] as const;
+
 /**
  * Converts the error output of mtx to an error. mtx prints a page of sense data, and then the
  * reason.
@@ -45,7 +52,8 @@ const OF_PLACE = /^(21|3B(?!0E|90))/,
 export function failureOfMtx(args: readonly string[], printed: string): TapeError {
   const field = (name: string) => new RegExp(`Sense: ${name} ?= ?(.*)`).exec(printed)?.[1] ?? "";
   const key = field("Sense Key");
-  const code = field("Additional Sense Code") + field("Additional Sense Qualifier");
+  const code = field("Additional Sense Code") + field("Additional Sense Qualifier") ||
+    (SENTENCES.find(([, sentence]) => sentence.test(printed))?.[0] ?? "");
   const sense = key === "" ? "" : ` (${key}, ${code.slice(0, 2)}/${code.slice(2)})`;
   const message = `mtx ${args.join(" ")}: ${printed.trim().split("\n").at(-1)}${sense}`;
   if (args.at(-1) === "status") return new TapeError(message);

@@ -20,7 +20,12 @@ const { open, isLoading } = StDrive.prototype;
 
 /** From what mtx prints. */
 function refusedMove(from: Element, to: Element, sense: string): TapeError {
-  const printed = `mtx: Request Sense: Sense Key=${sense.slice(0, -6)}
+  const sentence = {
+    "3B 0D": `Destination Element Address ${to.nr} is Already Full`,
+    "3A 00": "Drive needs offline before move",
+    "30 03": "Cleaning Cartridge Installed and Ejected",
+  }[sense.slice(-5)];
+  const printed = sentence ?? `mtx: Request Sense: Sense Key=${sense.slice(0, -6)}
 mtx: Request Sense: Additional Sense Code = ${sense.slice(-5, -3)}
 mtx: Request Sense: Additional Sense Qualifier = ${sense.slice(-2)}
 MOVE MEDIUM from Element Address ${from.nr} to ${to.nr} Failed`;

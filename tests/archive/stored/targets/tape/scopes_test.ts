@@ -335,4 +335,13 @@ MOVE MEDIUM from Element Address 1000 to 500 Failed\n`,
     [ofMove("3B", "12"), ofMove("3B", "90"), ofMove("53", "00"), ofMove("04", "83")],
     ["slot", "medium", "medium", "target"],
   );
+  const sentences = [
+    "Destination Element Address 1002 is Already Full\n",
+    "Drive needs offline before move\n",
+    "Cleaning Cartridge Installed and Ejected\n",
+  ];
+  assert.deepEqual(
+    sentences.map((printed) => (failureOfMtx(["unload", "1", "0"], printed) as DeviceError).scope),
+    ["slot", "medium", "medium"],
+  );
 });
