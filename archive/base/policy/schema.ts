@@ -322,10 +322,11 @@ export interface BucketAddress {
 }
 
 /**
- * Matches `BUCKET.s3.amazonaws.com` and `BUCKET.s3.REGION.amazonaws.com`, but not VPC endpoints,
- * which use path-style addresses.
+ * Matches `BUCKET.s3.amazonaws.com` and `BUCKET.s3.REGION.amazonaws.com`, and the same in the
+ * domains of AWS's other partitions. It leaves out VPC endpoints, which use path-style addresses.
  */
-const AWS_VIRTUAL_HOST = /^.+\.s3([.-][\w.-]+)?(?<!\.vpce)\.amazonaws\.com(\.cn)?$/;
+const AWS_VIRTUAL_HOST =
+  /^.+\.s3([.-][\w.-]+)?(?<!\.vpce)\.(amazonaws\.(com|com\.cn|eu)|(c2s|csp\.hci)\.ic\.gov|sc2s\.sgov\.gov|cloud\.adc-e\.uk)$/;
 
 export function bucketAddress(
   { s3: { endpoint, folders }, virtual_hosted }: S3Settings,

@@ -53,7 +53,7 @@ const BY_REASON: readonly (readonly [RegExp, string])[] = [
   [/certificate/, "set ca to a PEM file with the server's certificate, or its authority's"],
   [/corrupt message|InvalidContentType/, "if the server has no TLS, begin s3 with http://"],
   [/HTTP request .* HTTPS/, "begin s3 with https://"],
-  [/dns error|lookup address/, "check the host's name in s3"],
+  [/dns error|lookup address|getaddrinfo/, "check the host's name in s3"],
   [/Connection refused|ECONNREFUSED/, "start the server, or correct the host and port in s3"],
   [
     /InvalidAccessKeyId|No such key:|ExpiredToken|InvalidToken/,

@@ -31,6 +31,9 @@ import { BucketTrial } from "./trial.ts";
 import { PACKS } from "./transfers.ts";
 import { Upload } from "./upload.ts";
 
+/** The folders whose objects can be large enough for a multipart upload. */
+const WITH_LARGE_OBJECTS = [PACKS, "catalog/", "manifests/"];
+
 export class S3Target implements RemovableTarget {
   readonly isCold: boolean;
   readonly readCost: ReadCost;
@@ -45,7 +48,7 @@ export class S3Target implements RemovableTarget {
       [...await this.#latestKeys(prefix, undefined, count)].filter(isKey),
     mayBeOfObject,
   });
-  #sweptAt = 0;
+  #sweptAt = -Infinity;
 
   constructor(
     readonly name: string,
@@ -64,6 +67,14 @@ export class S3Target implements RemovableTarget {
     await this.ensureBucket();
     await proveTarget(this, key, `it overwrites objects; ${UNCONDITIONAL}`);
     await new BucketTrial(this, connection, this.#thaws).run();
+    const problem = await this.upkeepProblem();
+    if (problem !== null) connection.noteOnce("sweep", problem);
+  }
+
+  async upkeepProblem(): Promise<string | null> {
+    const uploads = await this.#unfinishedUploads(PACKS).catch(except(403));
+    return uploads !== null ? null : "the parts of unfinished uploads stay, and are billed: " +
+      "the keys need s3:ListBucketMultipartUploads and s3:AbortMultipartUpload";
   }
 
   protected async ensureBucket(ObjectLockEnabledForBucket?: true): Promise<void> {
@@ -105,29 +116,37 @@ export class S3Target implements RemovableTarget {
     return Promise.resolve(undefined);
   }
 
-  /**
-   * Aborts the unfinished multipart uploads of packs and probes, because their parts are billed. A
-   * crash or a failed abort leaves such uploads behind.
-   */
-  async #sweep(): Promise<void> {
+  async #unfinishedUploads(folder: string) {
     const { connection } = this, { bucket: Bucket, prefix } = connection.address;
-    if (this.#sweptAt > Date.now() - DAY_MS) return;
-    this.#sweptAt = Date.now();
     const { Uploads = [] } = await connection.request(
       "abort uploads in",
-      PACKS,
-      (s3) => s3.listMultipartUploads({ Bucket, Prefix: prefix + PACKS }),
+      folder,
+      (s3) => s3.listMultipartUploads({ Bucket, Prefix: prefix + folder }),
     );
-    // Use the server's clock. If ours is ahead, the running uploads of other hosts would look old.
-    const before = Date.now() + connection.skewMs - DAY_MS;
-    for (const { Key, UploadId } of Uploads.filter(({ Initiated }) => Number(Initiated) < before)) {
-      await connection
-        .request(
-          "abort uploads in",
-          PACKS,
-          (s3) => s3.abortMultipartUpload({ Bucket, Key, UploadId }),
-        )
-        .catch(rethrowIfFatal);
+    return Uploads;
+  }
+
+  /**
+   * Aborts our unfinished multipart uploads, because their parts are billed. A crash or a failed
+   * abort leaves such uploads behind. Other programs' uploads in the same bucket stay.
+   */
+  async #sweep(): Promise<void> {
+    const { connection } = this, { bucket: Bucket } = connection.address;
+    if (this.#sweptAt > performance.now() - DAY_MS) return;
+    this.#sweptAt = performance.now();
+    for (const folder of WITH_LARGE_OBJECTS) {
+      const uploads = await this.#unfinishedUploads(folder);
+      // Use the server's clock. If ours is ahead, other hosts' running uploads would look old.
+      const before = Date.now() + connection.skewMs - DAY_MS;
+      for (const { Key, UploadId } of uploads.filter((one) => Number(one.Initiated) < before)) {
+        await connection
+          .request(
+            "abort uploads in",
+            folder,
+            (s3) => s3.abortMultipartUpload({ Bucket, Key, UploadId }),
+          )
+          .catch(rethrowIfFatal);
+      }
     }
   }
 

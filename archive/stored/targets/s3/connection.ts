@@ -125,8 +125,28 @@ export const except = (...replies: (string | number)[]) => (e: unknown): null =>
   return null;
 };
 
-const statusOf = (e: Error): number =>
-  (e as { $metadata?: { httpStatusCode?: number } }).$metadata?.httpStatusCode ?? 0;
+/** The statuses that S3 sends with these codes, unless it has already sent status 200. */
+const USUAL_STATUSES: Readonly<Record<string, number | undefined>> = {
+  AccessDenied: 403,
+  ConditionalRequestConflict: 409,
+  PreconditionFailed: 412,
+  InternalError: 500,
+  ServiceUnavailable: 503,
+  SlowDown: 503,
+};
+
+/**
+ * Returns the status of a failed request, or 0 if there was no reply. The SDK gives status 503 to
+ * every error inside a reply of status 200, which would make a full bucket look like throttling.
+ */
+function statusOf(e: Error): number {
+  const { $metadata, $response } = e as {
+    $metadata?: { httpStatusCode?: number };
+    $response?: { sentStatus?: number };
+  };
+  if ($response?.sentStatus === 200 && "Code" in e) return USUAL_STATUSES[e.name] ?? 200;
+  return $metadata?.httpStatusCode ?? 0;
+}
 
 /**
  * Returns whether the server's answer is missing, so that the request may or may not have taken
@@ -174,6 +194,7 @@ function mayPass(e: Error): boolean {
 
 function reasonOf(e: Error): string {
   if (e.cause instanceof Error) return reasonOf(e.cause);
+  if (e instanceof AggregateError) return e.errors.map(reasonOf).join(", ");
   const status = statusOf(e), line = e.message.split("\n")[0];
   if (status === 0) return line.replace(/^.* for (url|https?:\S+) \(.*?\): /, "");
   // A proxy replies with a web page, for which the SDK's error message is useless.
@@ -186,8 +207,9 @@ function reasonOf(e: Error): string {
  * Returns the configured region, or guesses it from the endpoint's host name. The last match
  * counts, because a bucket's name earlier in the host name may also look like a region.
  */
-const regionOf = ({ region, s3 }: S3Settings): string =>
-  region ?? /.*[.-]([a-z]{2}(?:-[a-z]+)+-\d+)\./.exec(s3.endpoint)?.[1] ?? "us-east-1";
+export const regionOf = ({ region, s3 }: S3Settings): string =>
+  region ?? /.*(?<!eusc)[.-]((?:eusc|[a-z]{2})(?:-[a-z]+)+-\d+)\./.exec(s3.endpoint)?.[1] ??
+    "us-east-1";
 
 export class S3Connection implements Disposable {
   readonly clock: WallClock;

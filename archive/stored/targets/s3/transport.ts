@@ -1,7 +1,8 @@
 /**
  * Sends the SDK's HTTP requests. It normally uses the runtime's `fetch`, which supports a site's
  * own CA and honours the proxy variables. But `fetch` copies each body twice, so large bodies are
- * sent with node:http where possible.
+ * sent with node:http where possible. So is everything while one of a name's addresses is dead,
+ * because `fetch` waits for that one for minutes before it tries the next.
  *
  * Invariants:
  * - Requests are addressed only to the configured endpoint, since no redirect is followed.
@@ -9,8 +10,10 @@
  * - The server's certificate is always verified.
  */
 
+import { lookup } from "node:dns/promises";
 import http from "node:http";
 import https from "node:https";
+import { connect, isIPv4 } from "node:net";
 import { Readable } from "node:stream";
 import type { Liveness } from "../../../base/liveness.ts";
 import { slowestMs } from "../../../base/slowest.ts";
@@ -19,6 +22,9 @@ import { proxyVariableFor } from "./proxy.ts";
 const LARGE_BYTES = 1 << 20;
 /** A body is written in pieces of this size, because TLS makes an encrypted copy of each write. */
 const WRITE_BYTES = 256 << 10;
+/** An address that takes longer to accept a connection counts as dead. */
+const CONNECT_MS = 1_000;
+const DEFAULT_PORTS: Readonly<Record<string, number>> = { "http:": 80, "https:": 443 };
 
 interface SignedRequest {
   readonly method: string;
@@ -77,6 +83,8 @@ export class Transport {
    * errors, because each of the two accepts some valid certificates that the other refuses.
    */
   #byAgent: "large" | "all" | "none";
+  /** Null until the first request, and again after a request got no answer. */
+  #hasDeadAddress: Promise<boolean> | null = null;
 
   constructor(
     private readonly endpoint: string,
@@ -86,7 +94,11 @@ export class Transport {
   ) {
     this.#client = Deno.createHttpClient({ caCerts, http2: false });
     const tls = { rejectUnauthorized: true, ...caCerts.length > 0 && { ca: caCerts } };
-    this.#agent = new (moduleFor(endpoint).Agent)({ keepAlive: true, ...tls });
+    this.#agent = new (moduleFor(endpoint).Agent)({
+      keepAlive: true,
+      autoSelectFamily: true,
+      ...tls,
+    });
     this.#byAgent = proxyVariableFor(endpoint) === null ? "large" : "none";
   }
 
@@ -112,6 +124,9 @@ export class Transport {
       }).then((reply) => {
         isFromServer = !mayBeFromGateway(reply);
         return reply;
+      }, (e) => {
+        this.#forgetAddresses();
+        throw e;
       });
     const reply = await inTime(send, longWait, body?.length);
     const reader = reply.body?.getReader(), forBody = longWait?.coversBody ? longWait : undefined;
@@ -126,12 +141,23 @@ export class Transport {
       },
       { highWaterMark: 0 },
     );
-    return { response: { ...reply, body: stream } };
+    return { response: { ...reply, sentStatus: reply.statusCode, body: stream } };
+  }
+
+  /** Makes later requests connect anew, since the idle connections may lead to a dead address. */
+  #forgetAddresses(): void {
+    this.#hasDeadAddress = null;
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
+  }
+
+  async #prefersAgent({ body }: Outgoing): Promise<boolean> {
+    if ((body?.length ?? 0) >= LARGE_BYTES) return true;
+    return await (this.#hasDeadAddress ??= hasDeadAddress(this.endpoint));
   }
 
   async #send(url: string, outgoing: Outgoing): Promise<HttpReply> {
     if (this.#byAgent === "all") return sendBy(this.#agent, url, outgoing);
-    if (this.#byAgent === "large" && (outgoing.body?.length ?? 0) >= LARGE_BYTES) {
+    if (this.#byAgent === "large" && await this.#prefersAgent(outgoing)) {
       try {
         return await sendBy(this.#agent, url, outgoing);
       } catch (e) {
@@ -162,6 +188,23 @@ export class Transport {
 }
 
 const moduleFor = (url: string) => url.startsWith("https:") ? https : http;
+
+/** Whether the endpoint's name has several addresses, and one of them lets a connection wait. */
+async function hasDeadAddress(endpoint: string): Promise<boolean> {
+  const { hostname, port, protocol } = new URL(endpoint);
+  if (isIPv4(hostname)) return false;
+  // If the name cannot be resolved, the request itself reports that.
+  const found = await lookup(hostname, { all: true }).catch(() => []);
+  // `fetch` tries one address of each family side by side.
+  if (found.length === new Set(found.map(({ family }) => family)).size) return false;
+  const hangs = ({ address }: { address: string }) =>
+    new Promise<boolean>((resolve) => {
+      const socket = connect({ host: address, port: Number(port || DEFAULT_PORTS[protocol]) });
+      const end = (isHanging: boolean) => () => (socket.destroy(), resolve(isHanging));
+      socket.setTimeout(CONNECT_MS, end(true)).on("connect", end(false)).on("error", end(false));
+    });
+  return (await Promise.all(found.map(hangs))).includes(true);
+}
 
 function* writesOf(body: Uint8Array): Iterable<Uint8Array> {
   for (let at = 0; at < body.length; at += WRITE_BYTES) yield body.subarray(at, at + WRITE_BYTES);

@@ -11,6 +11,7 @@ import { initArchive } from "../../../../archive/stored/state/ownership.ts";
 import { bucketAddress, S3 } from "../../../../archive/base/policy/schema.ts";
 import { openTarget } from "../../../../archive/stored/targets/open.ts";
 import { S3Target } from "../../../../archive/stored/targets/s3/bucket.ts";
+import { regionOf } from "../../../../archive/stored/targets/s3/connection.ts";
 import { parseKeys } from "../../../../archive/stored/targets/s3/credentials.ts";
 import { sourceOf } from "../../../../archive/base/target.ts";
 import { BOTH } from "./encoding/fixtures.ts";
@@ -473,6 +474,8 @@ Deno.test("the bucket is found in the path, or in the host's name", async () => 
   assert.equal(found("https://b.s3.eu-west-1.amazonaws.com/p/q"), "host b p/q/");
   assert.equal(found("https://s3.eu-west-1.amazonaws.com/b/p"), "path b p/");
   assert.equal(found("https://bucket.vpce-1.s3.eu-west-1.vpce.amazonaws.com/b"), "path b ");
+  assert.equal(found("https://b.s3.eusc-de-east-1.amazonaws.eu"), "host b ");
+  assert.equal(found("https://b.s3.us-iso-east-1.c2s.ic.gov"), "host b ");
   assert.equal(found("https://eu.s3.example.org/b"), "path b ");
   assert.equal(found("https://b.example.org/p", { virtual_hosted: true }), "host b p/");
   await using server = new FaultyS3();
@@ -514,8 +517,41 @@ Deno.test("a server that has stopped is not only blamed on its address", async (
   await assert.rejects(keysOf(target), unavailable(/refused.*; start the server, or correct/));
 });
 
-faultTest("old uploads of packs are aborted, and no others", {}, async (server, target) => {
-  for (const [key, at] of Object.entries({ "packs/old": 0, "packs/new": Date.now(), other: 0 })) {
+Deno.test("the region is found in the names of all of AWS's partitions", () => {
+  const regions = ["eu-west-1", "us-gov-east-1", "cn-north-1", "us-isob-east-1", "eusc-de-east-1"];
+  for (const region of regions) {
+    const s3 = `https://my-data-1.s3.${region}.example.org`;
+    assert.equal(regionOf(v.parse(S3, { s3, virtual_hosted: true })), region);
+  }
+});
+
+faultTest("in a reply of status 200, the error's code decides", {}, async (server, target) => {
+  const completeWith = (code: string, times: number) => {
+    server.ops.length = 0;
+    server.fault = ({ op }) => op === "complete" && times-- > 0 ? refusal(200, code) : undefined;
+    return target.store(`packs/${code}`, twoParts);
+  };
+  await assert.rejects(
+    completeWith("QuotaExceeded", Infinity),
+    unavailable(/HTTP 200: QuotaExceeded.*the bucket is full/),
+  );
+  assert.equal(count(server, "complete"), 3);
+  await completeWith("SlowDown", 5);
+  assert.deepEqual([count(server, "begin"), count(server, "complete")], [1, 6]);
+  await completeWith("ConditionalRequestConflict", 1);
+  assert.equal(count(server, "begin"), 2);
+});
+
+faultTest("keys that may not list uploads are named by init", {}, async (server, target) => {
+  assert.equal(await target.upkeepProblem(), null);
+  server.fault = ({ op }) => op === "uploads" ? refusal(403, "AccessDenied") : undefined;
+  await target.prepare();
+  assert.match(notes.at(-1)!, /unfinished uploads .* s3:ListBucketMultipartUploads/);
+});
+
+faultTest("our old uploads are aborted, and no others", {}, async (server, target) => {
+  const old = { "packs/old": 0, "catalog/points/1": 0, "manifests/old": 0 };
+  for (const [key, at] of Object.entries({ ...old, "packs/new": Date.now(), other: 0 })) {
     server.uploads.set(key, { key, at: new Date(at), headers: {}, parts: [] });
   }
   await target.store("a", large);
