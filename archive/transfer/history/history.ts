@@ -123,6 +123,15 @@ export class History {
     return until === STILL ? this.points.eras.get(era)!.last : this.points.at(until - 1)!;
   }
 
+  /**
+   * Whether a point of the era contains the inode, which must have a record. An inode that was
+   * deleted while the point that recorded it was written is in none.
+   */
+  isInSomePoint(era: number, ino: number): boolean {
+    const point = this.lastWith(this.points.eras.get(era)!.last, ino);
+    return point.era === era && this.recordAt(point, ino) !== null;
+  }
+
   highestIno({ eraNr }: Point): number {
     return this.#tables.highestIno(eraNr);
   }

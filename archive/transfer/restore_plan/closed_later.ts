@@ -72,6 +72,7 @@ function fileBehind(
   const isLater = `${last?.crtime}` === `${file.crtime}` &&
     BigInt(last!.version) >= BigInt(file.version);
   if (!isLater) return file;
+  if (!history.isInSomePoint(era, file.ino)) return narrowedFile(file, [rightsOf(last!)], []);
   const parents = new Set(file.links.map(([parent]) => parent));
   for (const state of barriers.lastStatesOf(history.points.eras.get(era)!.last, file.ino)) {
     const { point, record, rights, parent } = state;
@@ -123,7 +124,7 @@ export async function closeAsLater(options: PlanOptions, keepsRights: boolean): 
   const kinds = keepsRights ? "directories" : "paths";
   const which = count === 1 ? "it was" : `it is the first of ${count} ${kinds} that were`;
   const outcome = keepsRights
-    ? "what is restored has the old rights, and so is open again"
-    : "what is written is closed as far. --old-permissions leaves it open";
+    ? "what is newly written has the old rights, and so is open again"
+    : "what is written is closed as far. --old-permissions leaves it open in a new destination";
   tell({ kind: "note", path: first, message: `${which} closed later: ${outcome}` });
 }

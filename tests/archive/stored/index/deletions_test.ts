@@ -249,8 +249,10 @@ Deno.test("a file that is deleted while the point that records it is written doe
     [[], [...s.disk.tree().keys()], 1],
   );
   await s.run();
-  assert.deepEqual(await s.restore({ paths: ["d/brief"] }), []);
-  assert.equal((await s.texts())["d/brief"], "d/brief");
+  for (const path of ["d/brief", "new/x"]) {
+    assert.deepEqual(await s.restore({ paths: [path] }), []);
+    assert.equal((await s.texts())[path], path);
+  }
 });
 
 for (const fullScan of [false, true]) {
