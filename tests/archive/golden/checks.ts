@@ -19,13 +19,14 @@ export async function load(site: GoldenSite, name: string): Promise<Facts> {
   return facts;
 }
 
-/** Each goes to `then/TIME`. */
+/** Each goes to `then/TIME`, with the modes that it had, although some were closed later. */
 export async function restorePoints(
   site: GoldenSite,
   points: readonly RestorePoint[],
 ): Promise<void> {
   for (const { at } of points) {
-    await site.archive("restore", "--all", "--at", at, "--to", `${site.mnt}/then/${at}`);
+    const to = `${site.mnt}/then/${at}`;
+    await site.archive("restore", "--all", "--at", at, "--old-permissions", "--to", to);
   }
 }
 

@@ -288,7 +288,8 @@ benchTest("a clock that is days ahead aborts no upload of another host", async (
     return reply;
   };
   await b.target().store("a", sourceOf(TWO_PARTS));
-  assert.deepEqual([b.count("uploads"), [...b.server.uploads.keys()]], [1, ["live"]]);
+  // One listing each for the packs, the catalog and the manifests.
+  assert.deepEqual([b.count("uploads"), [...b.server.uploads.keys()]], [3, ["live"]]);
 });
 
 /** A target whose command prints a file, and the access key that its next request has. */
