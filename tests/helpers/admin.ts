@@ -13,6 +13,10 @@ const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 const WORDS = new URL("./admin.sh", import.meta.url).pathname;
 const OWN_MOUNTS = ["unshare", "--uts", "--mount", "--propagation", "private"];
 
+/** Outside a volume a command means the only one, so a script must not see this host's others. */
+const HIDE_OTHER_VOLUMES =
+  'findmnt -lno TARGET -t fuse.scoutfs,fuseblk.scoutfs | grep -vxF "$MNT" | xargs -rd "\\n" umount -lic';
+
 interface AdminOptions extends VolumeOptions {
   seconds?: number;
   /** Checks what the script has left in its directory. `failure` is empty if it has succeeded. */
@@ -34,7 +38,7 @@ export function adminTest(
     const own = { PATH, DENO: Deno.execPath(), CHECKOUT: dirname(PROGRAM) };
     const env = { ...v.env, ...own, META: v.meta, DATA: v.data, MNT: v.mnt, OPTIONS: v.options };
     // Into a file: a process that hangs would keep a pipe open.
-    const whole = `exec >said 2>&1; . '${WORDS}'\n${script}`;
+    const whole = `exec >said 2>&1; ${HIDE_OTHER_VOLUMES}; . '${WORDS}'\n${script}`;
     const { code } = await run("timeout", [...bounded, "bash", "-c", whole], { env, cwd: v.dir });
     const log = (await v.log()).split("\n").slice(-8).join("\n");
     const said = await Deno.readTextFile(`${v.dir}/said`);
