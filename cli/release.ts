@@ -1,21 +1,16 @@
 /** `scoutfs release FILE -V VERSION`: frees the blocks of archived data (interfaces §12.4). */
 
-import { HOME_NAME, STATE_NAME } from "../format/archive_names.ts";
-import { EACCES, EPERM } from "../format/errno.ts";
+import { EPERM } from "../format/errno.ts";
 import { printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
 import type { LiveFile } from "../fs/live/file.ts";
 import { mountTable } from "../fs/sys/mount_table.ts";
-import { exists, realPath } from "../fs/sys/paths.ts";
-import { errno, O_RDWR } from "../fs/sys/libc.ts";
+import { realPath } from "../fs/sys/paths.ts";
+import { O_RDWR } from "../fs/sys/libc.ts";
+import { hasArchive } from "./archive/presence.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { liveFile } from "./terminal/live.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
-
-/** A closed `.archive` counts as ours. After a repair, ours can lack its state. */
-const hasArchive = (top: string): boolean =>
-  exists(`${top}/${HOME_NAME}`) &&
-  [STATE_NAME, "packs"].some((name) => exists(`${top}/${HOME_NAME}/${name}`) || errno() === EACCES);
 
 /** Whether the volume of `path` has our archive. A bind mount may hide the volume's root. */
 function isArchived(path: string): boolean {

@@ -23,6 +23,8 @@ import { planOf, withPlannedFiles } from "./setup/plan.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 
+const LEVELS: readonly Finding["level"][] = ["ok", "warning", "error"];
+
 const collect = (value: string, before: string[] = []): string[] => [...before, value];
 
 export const command: CommandSpec = {
@@ -80,7 +82,7 @@ export const command: CommandSpec = {
         for (const text of plan.warnings) show({ level: "warning", text });
         if (!await carryOut(plan, dryRun)) return;
         const status = await statusFinding(plan.volume);
-        const ofArchive = status.level === "error" ? [] : archiveFindings(plan.volume, true);
+        const ofArchive = status.level === "error" ? [] : await archiveFindings(plan.volume, true);
         const problems = [status, ...ofArchive].filter(({ level }) => level !== "ok");
         (problems.length > 0 ? problems : [status]).forEach(show);
         if (problems.some(({ level }) => level === "error")) Deno.exitCode = 1;
@@ -97,12 +99,22 @@ async function checkHost(): Promise<void> {
   if (volumes.length === 0) {
     throw new FsError(ENOENT, `neither ${CONFIG_DIR} nor /etc/fstab sets a volume up`);
   }
+  const unwell: string[] = [];
+  let isLastWell = true;
   for (const volume of volumes) {
     printLine(printable(`${volume.mountpoint}, by ${volume.source}`));
     const findings = [...await examine(volume), unitFinding(volume)];
     const status = await statusFinding(volume);
-    findings.push(...status.level === "error" ? [] : archiveFindings(volume, false), status);
-    findings.forEach(show);
-    if (findings.some(({ level }) => level !== "ok")) Deno.exitCode = 1;
+    if (status.level !== "error") findings.push(...await archiveFindings(volume, false));
+    // People read the last line as the result, so it is the worst finding.
+    if (status.level !== "ok" || findings.every(({ level }) => level === "ok")) {
+      findings.push(status);
+    }
+    findings.sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level)).forEach(show);
+    isLastWell = findings.at(-1)!.level === "ok";
+    if (!isLastWell) unwell.push(volume.mountpoint);
   }
+  if (unwell.length === 0) return;
+  if (isLastWell) show({ level: "warning", text: `see above for ${unwell.join(", ")}` });
+  Deno.exitCode = 1;
 }

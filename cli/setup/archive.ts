@@ -10,7 +10,7 @@ import { AgeIdentity } from "../../archive/stored/targets/encoding/key_file.ts";
 import { EIO } from "../../format/errno.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { exists, realPath } from "../../fs/sys/paths.ts";
+import { exists } from "../../fs/sys/paths.ts";
 import { selfArgs } from "../../fs/sys/self.ts";
 import { requirePrivateCredentials } from "../archive/credentials.ts";
 import {
@@ -22,21 +22,19 @@ import {
 } from "../archive/target_place.ts";
 import { invalidValue } from "../terminal/command.ts";
 import { devicePath } from "../terminal/device_tags.ts";
+import { AGENT_UNIT, namesMount } from "./agent.ts";
 import { CONFIG_DIR, textOf } from "./definitions.ts";
 
 const CONFIG = `${CONFIG_DIR}/archive.toml`, CREDENTIALS = `${CONFIG_DIR}/s3.key`;
 const KEY_NAME = "archive.key", KEY = `${CONFIG_DIR}/${KEY_NAME}`;
 
-export const AGENT_UNIT = "scoutfs-archive";
 /** The agent cannot write to these folders, because its unit has `ProtectSystem=full`. */
 const READ_ONLY = ["/usr", "/boot", "/efi", "/etc"];
 
 /** Returns whether the archive agent's configuration file exists and names this mount point. */
 export function isArchived(mountpoint: string): boolean {
   try {
-    const { mount } = parse(textOf(CONFIG) ?? "");
-    return typeof mount === "string" &&
-      realPath(mount).replace(/\/+$/, "") === realPath(mountpoint);
+    return namesMount(CONFIG, mountpoint);
   } catch (e) {
     if (!(e instanceof TomlError)) throw e;
     throw invalidValue(`${CONFIG}: line ${e.line} is not TOML; nothing was changed`);
@@ -162,5 +160,6 @@ export function archiveHealth(): ArchiveHealth {
     .outputSync();
   const answer = textOfBytes(stdout).split("\n").filter((line) => line.startsWith("{"))
     .map((line) => JSON.parse(line)).find((result) => "health" in result);
-  return answer ?? { health: "unknown", problems: [textOfBytes(stderr).split("\n")[0]] };
+  const complaint = textOfBytes(stderr).split("\n")[0].replace(/^error: /, "");
+  return answer ?? { health: "unknown", problems: [complaint] };
 }

@@ -32,7 +32,8 @@ import {
   type Definition,
   runningMount,
 } from "./definitions.ts";
-import { AGENT_UNIT, archiveHealth, isArchived } from "./archive.ts";
+import { AGENT_UNIT, agentRuns, agentUnitOf, howToStart } from "./agent.ts";
+import { archiveHealth, isArchived } from "./archive.ts";
 import { exposedPasswords, unstableNames } from "./file_risks.ts";
 import { ask, isEnabled } from "./systemd.ts";
 
@@ -307,10 +308,18 @@ export async function statusFinding(volume: Definition): Promise<Finding> {
 /**
  * Checks the archive of a mounted volume, if it has one. An agent that was just started has not
  * done its work yet, so with `isJustSetUp` only an archive or a target that cannot be opened is
- * reported.
+ * reported. An archive for which this host has no configuration shows in `statusFinding`.
  */
-export function archiveFindings(volume: Definition, isJustSetUp: boolean): Finding[] {
-  if (!isArchived(volume.mountpoint)) return [];
+export async function archiveFindings(
+  { mountpoint }: Definition,
+  isJustSetUp: boolean,
+): Promise<Finding[]> {
+  if (!isArchived(mountpoint)) {
+    const unit = agentUnitOf(mountpoint);
+    return unit === undefined || await agentRuns(mountpoint)
+      ? []
+      : [warning(`the archive: no agent runs on this host: ${howToStart(unit)}`)];
+  }
   const { health, problems, targets = [] } = archiveHealth(),
     text = `the archive: ${problems.join("; ")}`;
   if (health === "unknown") return [error(text)];

@@ -4,9 +4,9 @@
  * device. A child, however, can be left behind.
  *
  * The child prints a dot when it starts and after each read of the metadata device. It also prints
- * `Answer`s as lines of JSON, of which the parent uses the last. It prints a first answer before it
- * reads the data device, which may hang. The child does not inherit the parent's output, because
- * the parent's caller would then wait for it.
+ * `Answer`s as lines of JSON, of which the parent uses the last. It prints an answer before it reads
+ * the data device or looks into the mount, since both may hang. The child does not inherit the
+ * parent's output, because the parent's caller would then wait for it.
  */
 
 import { EIO } from "../../format/errno.ts";
@@ -17,6 +17,7 @@ import { exists } from "../../fs/sys/paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { selfArgs } from "../../fs/sys/self.ts";
 import { damageOf, type Found, gather } from "./gather.ts";
+import { canLookInside, whyUnserved } from "./unserved.ts";
 import {
   awaitsProbes,
   type BlindStatus,
@@ -95,7 +96,18 @@ export async function answerParent(): Promise<void> {
     }
     const silence = `the data device has not answered this host for ${SILENT_SECS} seconds`;
     tell({ status: statusOf({ ...facts, whyNoDamage: silence }) });
-    tell({ status: statusOf({ ...facts, damage: damageOf(mount) }) });
+    facts = { ...facts, damage: damageOf(mount) };
+    if (canLookInside(mount, statusOf(facts))) {
+      const unknown = (why: string) => `cannot look for an archive in the volume: ${why}`;
+      const hung = unknown(`the mount has not answered for ${SILENT_SECS} seconds`);
+      tell({ status: statusOf({ ...facts, whyUnserved: hung }) });
+      const why = await whyUnserved(mount).catch((e: unknown) => {
+        if (e instanceof FsError) return unknown(printable(e.message));
+        throw e;
+      });
+      facts = { ...facts, whyUnserved: why };
+    }
+    tell({ status: statusOf(facts) });
   } catch (e) {
     if (!(e instanceof FsError)) throw e;
     if (facts !== null) tell({ status: statusOf({ ...facts, whyNoDamage: e.message }) });

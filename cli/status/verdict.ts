@@ -61,6 +61,8 @@ export interface Facts {
   readonly keys?: readonly string[];
   /** Set if hosts without a key can join, although the administrator has not chosen that. */
   readonly whyAnybodyJoins?: string | null;
+  /** Set if the volume's archive is not served on this host, or if that is unknown. */
+  readonly whyUnserved?: string | null;
   readonly keyRefusals?: readonly KeyRefusal[];
   readonly damage?: KnownDamage | null;
   /** Why the record of damage could not be read. */
@@ -431,5 +433,6 @@ function warningsOf(facts: Facts, { leader, members, clients, concerns }: Findin
   const { total, free } = census.meta;
   if (free === 0) warnings.push("the metadata device is full");
   else if (free < LOW_SHARE * total) warnings.push("the metadata device is almost full");
+  if (facts.whyUnserved) warnings.push(facts.whyUnserved);
   return warnings;
 }

@@ -149,7 +149,33 @@ const BUCKET = String.raw`
   scoutfs archive init -c own.toml --mount vol --directory ../nas --spool spool --encrypt $key 2>&1 |
     grep "encrypted for $(grep -o 'age1.*' $key)"`;
 
+/** The mount is made by hand, and its unit counts as started. No unit starts an agent. */
+const REINSTALLED = String.raw`
+  tool systemctl 'case $* in *LoadState*) echo loaded;; *ActiveState*) echo active;; *NRestarts*) echo 0;; esac'
+  up() { scoutfs mkfs -f --size 1G meta data; scoutfs mount -o metadev_path=meta,quorum_slot_nr=0 data vol; }
+  ends() { want=$1; line=$2; shift 2; scoutfs "$@" >said 2>&1 && code=0 || code=$?; cat said
+    [ $code = $want ]; tail -1 said | grep -- "$line"; }
+  mkdir vol; up; trap 'kill -9 $(jobs -p) || :; umount -l vol' EXIT
+  mkdir -p vol/.archive/packs; chown 1234 vol/.archive; ends 0 '^ok: all is well' status; rm -r vol/.archive
+  scoutfs archive init -c own.toml --mount $PWD/vol --directory ../nas --spool spool
+  seq 1000 >vol/f; scoutfs archive release -c own.toml --wait vol/f
+  lost='^warning: the volume has an archive, .*/etc/scoutfs.*recover-config'; ends 1 "$lost" status
+  cat vol/f >read & reader=$!; until scoutfs data-waiting -I 0 -B 0 -p vol | grep ino; do kill -0 $reader; done
+  ends 1 '^warning: programs wait .*no archive agent.*recover-config' status
+
+  "$DENO" run -A --no-check "$PROGRAM" archive run -c own.toml & agent=$!; wait $reader
+  ends 0 '^ok: .*all is well' setup meta data vol; kill $agent; wait $agent || :
+  ends 0 "$lost" setup meta data vol; ends 1 "$lost" setup --check; ends 1 "$lost" status
+
+  cp own.toml /etc/scoutfs/vol.toml; ends 0 '^ok: all is well' status
+  ends 1 '^warning: .*enable --now scoutfs-archive@vol' setup --check
+  mv /etc/scoutfs/{vol,archive}.toml; scoutfs archive release --wait vol/f
+  ends 1 '^warning: the archive: no agent runs' setup --check; [ $(grep -c 'all is well' said) = 0 ]
+  scoutfs umount vol; up
+  ends 1 '^error: .*has no archive.*restore --all' setup meta data vol`;
+
 const SCRIPTS = {
+  "setup and status give no all-clear while the volume's archive is not served": REINSTALLED,
   "setup sends nothing to a bucket without a choice, and makes a key only once": BUCKET,
   "setup asks a single host for no address, key or fencing, and asks several hosts": SINGLE,
   "setup checks first, writes once, and replaces nothing unasked": FIRST,

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { HostAgent } from "../helpers/host_agents.ts";
 import { hostsTest, leaveClean } from "../helpers/hosts.ts";
+import { until } from "../helpers/volume.ts";
 
 /** Until its input ends, it has `log` open, `mapped` only mapped, and `read` open for reading. */
 const HOLD = `
@@ -59,6 +60,14 @@ hostsTest("another node's writers keep their files online, and a lost store show
   assert.match((await agent.try("status")).out, /^lost writes .*\/result$[^]*wrote is lost/m);
   assert.match(await client.log(), /a write to \/result \(inode \d+\) failed .* is lost: EPERM/);
   await leader.sh("echo clear >.scoutfs/lost_writes");
-  assert.equal((await client.scoutfs("status")).code, 0);
+  assert.match((await client.scoutfs("status")).out, /\nwarning: the volume has an archive[^;]*$/);
+  // The client needs no configuration while another node's agent serves the volume.
+  agent.start();
+  try {
+    await until(() => agent.term > 0, "the agent to become the keeper");
+    assert.equal((await client.scoutfs("status")).code, 0);
+  } finally {
+    await agent.end();
+  }
   await leaveClean(hosts);
 });

@@ -181,7 +181,7 @@ export async function openArchive(env: ArchiveEnv): Promise<Archive> {
   if (home !== null && id !== null) return { ...env, id, home };
   throw new FsError(
     EINVAL,
-    "this volume has no archive: run `scoutfs archive init`, or `adopt`. " +
-      `If ${HOME_NAME} was renamed, rename it back`,
+    "this volume has no archive: run `scoutfs archive init`, or `scoutfs archive restore --all` " +
+      `if it replaces a lost volume. If ${HOME_NAME} was renamed, rename it back`,
   );
 }

@@ -33,6 +33,13 @@ export interface AgentStatus extends Pick<RosterEntry, "host" | "pid"> {
   readonly waitingSince: number | null;
 }
 
+/** What it takes to read the roster. `scoutfs status` reads it without a configuration. */
+type Place = Pick<Archive, "volume" | "home">;
+type Reader = Place & {
+  readonly clock: Pick<Archive["clock"], "now">;
+  readonly policy: Pick<Archive["policy"], "takeoverMs">;
+};
+
 const byteOf = (id: string): number => parseInt(id.slice(0, 12), 16);
 
 export const holdLock = ({ volume, home }: Archive, id: string): Promise<AsyncDisposable> =>
@@ -54,7 +61,7 @@ export const writeEntry = ({ home }: Archive, id: string, entry: RosterEntry): P
 export const removeEntry = ({ volume, home }: Archive, id: string): Promise<void> =>
   changeOne(volume, { ino: home.stateIno, remove: [PREFIX + KEY + id] });
 
-export async function readRoster({ volume, home }: Archive): Promise<Map<string, RosterEntry>> {
+export async function readRoster({ volume, home }: Place): Promise<Map<string, RosterEntry>> {
   const roster = new Map<string, RosterEntry>(), prefix = PREFIX + KEY;
   for (const [name, value] of (await describeOne(volume, home.stateIno)).xattrs) {
     if (name.startsWith(prefix)) roster.set(name.slice(prefix.length), JSON.parse(value));
@@ -66,7 +73,7 @@ export async function readRoster({ volume, home }: Archive): Promise<Map<string,
  * Determines from an agent's lock whether the agent runs. `scope` is the lock scope of this mount.
  */
 export async function lifeOf(
-  { volume, home }: Archive,
+  { volume, home }: Place,
   id: string,
   entry: RosterEntry,
   scope: string,
@@ -88,7 +95,7 @@ export const owesBeats = (entry: Pick<RosterEntry, "isBusy" | "locks">): boolean
  * lock. If its lock would not be visible from this mount, it counts as running if it has written
  * its entry recently.
  */
-export async function runningEntries(archive: Archive) {
+export async function runningEntries(archive: Reader) {
   const scope = await archive.volume.lockScope(), running = [];
   for (const [id, entry] of await readRoster(archive)) {
     const life = await lifeOf(archive, id, entry, scope);
