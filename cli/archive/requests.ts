@@ -224,7 +224,7 @@ async function stageNow(
     if (isUnchecked(file)) unchecked++;
     const { path, ino, bytes, wasOnline } = file;
     const { state, reason } = keepMs > 0 ? presentState(file) : file;
-    if (state === "cancelled" && wasOnline) continue;
+    if (file.isPassedOver || state === "cancelled" && wasOnline) continue;
     const result = state !== "online" ? "failed" : wasOnline ? "already" : "done";
     outcomes.add({ ino, path, bytes, result, reason: state === "online" ? null : reason ?? state });
   }

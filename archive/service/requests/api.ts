@@ -61,6 +61,11 @@ export interface RequestedFile {
    */
   readonly isUnheld?: true;
   /**
+   * True if the file needed no staging and has been removed, like an editor's swap file. It was
+   * presumably asked for only as part of its directory. Agents of version 0.5 never set it.
+   */
+  readonly isPassedOver?: true;
+  /**
    * True on an `online` file if the sender supports the field `missing`. Agents and servers of
    * version 0.3 set neither this field nor `missing`.
    */

@@ -5,6 +5,7 @@
  * Invariant: the request's record shows only which files came online at some time, so each of these
  * is checked again. The request is ready only if it has at least one file, and all its files are
  * online and held now. Nor is it ready if it has skipped a link or directory that leads to others.
+ * A file that needed no staging and was removed, such as an editor's swap file, does not count.
  */
 
 import type { RequestedFile, Requests, RequestStatus } from "./api.ts";
@@ -55,10 +56,11 @@ function recordedShortfall({ id, state, asked, failed, keepMs }: RequestStatus):
 
 export async function readinessOf(requests: Requests, id: string): Promise<Readiness> {
   const online = { files: 0, bytes: 0 }, gone = { files: 0, bytes: 0 }, named = [];
-  let unchecked = 0;
+  let unchecked = 0, passedOver = 0;
   for await (const file of requests.files(id)) {
-    const { path, bytes, state, isChecked } = file, reason = lapseOf(file);
-    if (state !== "online") continue;
+    const { path, bytes, state, isChecked, isPassedOver } = file, reason = lapseOf(file);
+    if (isPassedOver) passedOver++;
+    if (isPassedOver || state !== "online") continue;
     if (!isChecked) unchecked++;
     const amount = reason ? gone : online;
     amount.files++;
@@ -80,8 +82,8 @@ export async function readinessOf(requests: Requests, id: string): Promise<Readi
       named[0].reason
     }${more}`;
   }
-  if (online.files !== asked.files) {
-    shortfall ??= `${asked.files - online.files} of ${asked.files} files were cancelled or removed`;
-  }
+  // If nothing is left, the job's whole input is gone, and not just a file beside it.
+  const lacking = asked.files - online.files - (online.files > 0 ? passedOver : 0);
+  if (lacking !== 0) shortfall ??= `${lacking} of ${asked.files} files were cancelled or removed`;
   return { status, shortfall: shortfall ?? doubtOf(recorded, unchecked) };
 }

@@ -165,7 +165,9 @@ export class VolumeRequests implements Requests {
    * stops the request from keeping a file online, without changing the request's record.
    */
   async #markMissing(record: RequestRecord, files: RequestedFile[]): Promise<RequestedFile[]> {
-    const arrived = files.filter(({ state }) => state === "online");
+    const arrived = files.filter(({ state, wasOnline }) =>
+      state === "online" || state === "cancelled" && wasOnline
+    );
     const inos = arrived.map(({ ino }) => ino);
     const infos = await this.archive.volume.describe(inos, holdName(record.info.ino));
     const holds = stateOf(record, this.archive.clock.now()) === "done";
@@ -174,7 +176,9 @@ export class VolumeRequests implements Requests {
       const info = present.get(file);
       if (info === undefined) return file;
       const missing = whyMissing(info);
-      if (missing !== undefined) return { ...file, missing };
+      const passed = missing === "removed" && file.wasOnline && { isPassedOver: true as const };
+      if (file.state === "cancelled") return { ...file, ...passed };
+      if (missing !== undefined) return { ...file, missing, ...passed };
       return holds && mayBeReleased(record, info as InodeInfo) ? { ...file, isUnheld: true } : file;
     });
   }

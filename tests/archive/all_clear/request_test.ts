@@ -96,6 +96,22 @@ allClear<Case>("wait: done", (title, body) => Deno.test(title, async () => body(
       await user.cancel(id, ["in/two"]);
       assert.match(await said(id), /in.two: the request no longer holds it/);
     },
+    async "a file that was never offline is removed, early or late"(
+      { rig, disk, user, done, said, ready },
+    ) {
+      for (const name of ["early", "late", "kept"]) rig.file(`in/${name}`);
+      const id = await user.ask(["in"]);
+      disk.remove(disk.at("in/early"));
+      assert.equal(await said(await done(id)), "ready");
+      disk.remove(disk.at("in/late"));
+      assert.equal(await said(id), "ready");
+      const second = await ready();
+      await user.cancel(second, ["in/kept"]);
+      assert.match(await said(second), /in.kept: the request no longer holds it/);
+      const alone = await done(await user.ask(["in/kept"]));
+      disk.remove(disk.at("in/kept"));
+      assert.match(await said(alone), /1 of 1 files were cancelled or removed/);
+    },
     async "an empty file needs no hold"({ disk, one, said, ready }) {
       const id = await ready();
       disk.truncate(one.ino, 0);
