@@ -136,6 +136,7 @@ export async function restorePaths(
   if (present > 0) parts.push(`${present} already there`);
   if (uncompared > 0) parts.push(`${uncompared} there but not compared`);
   if (result.changedSince > 0) parts.push(`${result.changedSince} left as users have changed them`);
+  if (result.excluded > 0) parts.push(`${result.excluded} left out that no rule copies`);
   if (result.unreadTargets.length > 0) {
     parts.push(`without reading ${result.unreadTargets.join(" and ")}`);
   }

@@ -100,6 +100,8 @@ export interface RestoreResult {
    * or changed.
    */
   readonly changedSince: number;
+  /** In a restore of everything, the number of names that are left out because no rule copies them. */
+  readonly excluded: number;
   /** The targets that could not be read. They may have further files, and newer contents. */
   readonly unreadTargets: readonly string[];
   /** The number of problems that were reported. The command fails unless this is 0. */

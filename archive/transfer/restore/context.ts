@@ -72,7 +72,14 @@ export const linkOf = ({ parent, path }: RestoreLocation): Link => ({
 });
 
 export class RestoreContext {
-  readonly counts = { restored: 0, bytes: 0, present: 0, uncompared: 0, changedSince: 0 };
+  readonly counts = {
+    restored: 0,
+    bytes: 0,
+    present: 0,
+    uncompared: 0,
+    changedSince: 0,
+    excluded: 0,
+  };
   /** The number of planned paths that were created, found or skipped. */
   settled = 0;
   #sincePause = 0;

@@ -10,12 +10,13 @@ import { EBUSY, EEXIST, EIO, EPERM } from "../../../format/errno.ts";
 import { errnoOf, FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
+import { effectiveRule } from "../../base/policy/policy.ts";
 import type { Piece } from "../../stored/pack/manifest.ts";
 import { markingDamaged } from "../../stored/state/damage.ts";
 import { changeAll, describeOne } from "../../stored/state/inodes.ts";
 import { originNames } from "../../stored/state/origin.ts";
 import { withPinOf } from "../../stored/state/pins.ts";
-import { isChanging, stamping } from "../../stored/state/stamp.ts";
+import { isChanging, newestStamp, stamping } from "../../stored/state/stamp.ts";
 import { retryNames } from "../../stored/copies/retries.ts";
 import {
   DELETED,
@@ -130,6 +131,18 @@ export class FileBuilder {
   }
 
   /**
+   * Whether a restore of everything need not miss this file without a copy, because it was never
+   * meant to have one. A file with a stamp has had a copy, and lost it.
+   */
+  #isExcluded({ item: { record }, locations }: PlacedFile): boolean {
+    const { env: { policy }, setup: { paths } } = this.context;
+    if (!paths.includes("") || newestStamp(new Map(record.xattrs)) !== null) return false;
+    const file = { ...record, project: BigInt(record.project ?? 0) };
+    const { rules, copies, doubt } = effectiveRule(policy, file, locations.map(({ path }) => path));
+    return rules.length > 0 && copies.length === 0 && doubt?.kind !== "unknown user";
+  }
+
+  /**
    * Compares the file with the inodes that already have its names, and reports the names that
    * cannot be restored. If an existing inode is the same file, the missing names are linked to it.
    * Otherwise this returns the file with just its missing names, or null if none is missing.
@@ -153,7 +166,8 @@ export class FileBuilder {
         context.tellGone(location);
       } else if (item.pieces === null) {
         context.forgo(item);
-        context.tell("no-copy", location.path, "not restored: it has no copy");
+        if (this.#isExcluded(file)) context.counts.excluded++;
+        else context.tell("no-copy", location.path, "not restored: it has no copy");
       } else if (this.#isOwed(file, location)) missing.push(location);
       else await this.#putAside(file, location, "it or its directory was deleted or renamed");
     }

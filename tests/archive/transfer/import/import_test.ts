@@ -341,7 +341,9 @@ Deno.test("restoring, verifying and reclaiming while files have no copy", async 
     return kinds.filter((kind) => kind !== "restored" && kind !== "note");
   };
   assert.deepEqual(await restored(rig.disk, { paths: ["in"] }), []);
-  assert.deepEqual(await restored(rig.newDisk(), { all: true }), Array(5).fill("no-copy"));
+  assert.deepEqual(await restored(rig.newDisk(), { paths: ["in"] }), Array(5).fill("no-copy"));
+  const all = await restore(rig.env({ disk: rig.newDisk() }), { all: true }, () => {});
+  assert.deepEqual([all.excluded, all.problems], [5, 0]);
   rig.step = (what) => assert.doesNotMatch(what, /read packs/);
   assert.ok(await reclaim(await rig.archive(), {}) !== null);
   rig.step = () => {};
