@@ -8,13 +8,15 @@ import { stringify } from "smol-toml";
 import { rethrowIfFatal, SettingError } from "../../archive/base/errors.ts";
 import type { Target } from "../../archive/base/target.ts";
 import { labelNumbers } from "../../archive/stored/catalog/documents.ts";
-import { type Config, parseConfig } from "../../archive/base/policy/config.ts";
+import { type Config, locationOf, parseConfig } from "../../archive/base/policy/config.ts";
 import { TomlDocument } from "../../archive/base/policy/document.ts";
+import { putKeysInto } from "../../archive/base/policy/given_keys.ts";
 import { portableText } from "../../archive/base/policy/portable.ts";
 import { CONFIGURATIONS } from "../../archive/stored/state/configurations.ts";
 import { ENOENT } from "../../format/errno.ts";
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { exists } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "../../archive/host/env.ts";
 import { timeText } from "./progress.ts";
@@ -87,7 +89,7 @@ export async function recoverConfig(report: Report, options: Options): Promise<v
     const stored = await storedOn(target, options.number).catch(rethrowIfFatal);
     if (stored instanceof SettingError && given !== null) throw inTermsOfOptions(stored);
     if (stored instanceof FsError) failures.push(stored);
-    else if (stored !== null) found.push(stored);
+    else if (stored !== null) found.push({ ...stored, name: target.name });
   }
   // Each target numbers its configurations separately, so `--number` refers to the first target
   // that has any.
@@ -100,9 +102,16 @@ export async function recoverConfig(report: Report, options: Options): Promise<v
   }
   for (const { message } of failures) report.problem(`a newer one may exist: ${message}`);
   const { nr, last, time } = stored;
+  const document = new TomlDocument(CONFIGURATIONS.key(nr), bytesOfText(stored.text));
+  for (const settings of found.map(({ name }) => env.config.targets.get(name)!)) {
+    if (putKeysInto(document.value, settings, exists)) continue;
+    report.note(
+      `warning: add the keys of ${locationOf(settings)} yourself: no target has that place`,
+    );
+  }
   // Commands and comments were stripped before the configuration was stored. Strip them again,
   // because anybody who can write to the target could have stored a text with a harmful command.
-  const text = portableText(new TomlDocument(CONFIGURATIONS.key(nr), bytesOfText(stored.text)));
+  const text = portableText(document);
   const head = `# Configuration ${nr} of ${last}, stored at ${timeText(time)}.`;
   const lines = [`${head} Read it before you use it.`, ...text.trimEnd().split("\n")];
   report.result({ number: nr, last, time, text }, ...lines);

@@ -6,6 +6,18 @@ import { freePort } from "../helpers/ports.ts";
 const WORDS = `. '${new URL("archive.sh", import.meta.url).pathname}'`;
 
 adminTest(
+  "the recovered configuration works with the spare key that has read it",
+  String.raw`${WORDS}
+  age-keygen -o key 2>/dev/null; age-keygen -o spare 2>/dev/null; lost=$(age-keygen -y key); configure nas far
+  for name in nas far; do
+    printf "target.$name.%s\n" "encrypt = '$PWD/key'" "recipients = '$(age-keygen -y spare)'"
+  done >>$TOML
+  archive init; cp original $MNT/f; archive release --wait $MNT/f; archive run --once; rm key $TOML
+  scoutfs archive recover-config --directory nas --encrypt spare --writers $lost >$TOML
+  archive stage $MNT/f; cmp original $MNT/f; archive verify; down`,
+);
+
+adminTest(
   "restore --all counts the files of a rule without copies, and fails only for others without one",
   String.raw`${WORDS}
   configure nas; printf '%s\n' '[[rule]]' 'path = "/scratch"' 'copies = []' '[[rule]]' >>$TOML; archive init

@@ -131,7 +131,7 @@ function targetOf(file: TomlDocument, name: string, value: unknown): TargetSetti
   return settings;
 }
 
-const locationOf = (target: TargetSettings): string =>
+export const locationOf = (target: TargetSettings): string =>
   "directory" in target
     ? target.directory
     : "drives" in target
