@@ -17,7 +17,8 @@ import { parseNumber } from "./terminal/parse.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 import { bytesOfText, printable } from "../format/text.ts";
-import { exists, runtimePath } from "../fs/sys/paths.ts";
+import { exists } from "../fs/sys/paths.ts";
+import { loadSmallFile, OversizedError } from "../fs/sys/small_file.ts";
 import { FenceRunner } from "../net/fencing/command.ts";
 import { HostRecords } from "../fs/sys/host_record.ts";
 import { clearReservations } from "./fenced/clear.ts";
@@ -173,7 +174,9 @@ interface Config {
  */
 async function variablesOf(path: string): Promise<string[]> {
   const unreadable = new FsError(ENOENT, `${path}: cannot be read as configuration, exiting`);
-  const saved = await Deno.readFile(runtimePath(path)).catch(() => Promise.reject(unreadable));
+  const saved = await loadSmallFile(path).catch((e) =>
+    Promise.reject(e instanceof OversizedError ? e : unreadable)
+  );
   const shell = exactCommand("bash", ["-c", "set -a; . <(cat) >&2 && env -0", path], {
     stdin: "piped",
     stdout: "piped",

@@ -2,12 +2,16 @@
 
 import type { QuotaRuleVal } from "../format/items.ts";
 import { compareRules } from "../format/quota_rules.ts";
+import { loadSmallStream } from "../fs/sys/small_file.ts";
 import { PATH_ARGUMENT } from "./terminal/arguments.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { liveMount } from "./terminal/live.ts";
 import { changeListed, parseRule, PATH_NEEDED, quotaPath } from "./terminal/quota.ts";
 import { editedText } from "./terminal/edited.ts";
 import { printError } from "./terminal/output.ts";
+
+/** Room for about a million rules. */
+const MOST_BYTES = 64 << 20;
 
 /** Parses one line of the input. Returns no rule for an empty line or a comment. */
 function ruleOfLine(line: string, index: number): QuotaRuleVal[] {
@@ -27,7 +31,9 @@ export const command: CommandSpec = {
       .option("-U, --unsorted", "add the rules in the order given, and not by priority")
       .action(async (argument, options) => {
         const path = quotaPath(options.path, argument);
-        const input = editedText(await new Response(Deno.stdin.readable).bytes());
+        const input = editedText(
+          await loadSmallStream("standard input", Deno.stdin.readable, MOST_BYTES),
+        );
         // Parse all lines before adding any rule.
         const rules = input.split("\n").flatMap(ruleOfLine);
         if (!options.unsorted) rules.sort((a, b) => compareRules(b, a));

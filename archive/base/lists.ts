@@ -107,7 +107,8 @@ async function* asUtf8(list: List, declared: string): AsyncIterable<Uint8Array> 
 
 /** Yields the lines that are not blank. `encoding` applies if the list has no byte-order mark. */
 export async function* linesOf(list: List, encoding = "utf-8"): AsyncIterable<ListLine> {
-  let rest: Uint8Array = new Uint8Array(0), end: string | undefined, nr = 0;
+  let rest: Uint8Array = new Uint8Array(0), end: string | undefined, nr = 0, lastNr = 0;
+  const noList = (why: string) => new FsError(EINVAL, `${list.name}: it is no list: ${why}`);
   function* split(bytes: Uint8Array) {
     for (const whole of textOfBytes(bytes).split(end!)) {
       const isExact = end === "\0", text = isExact ? whole : whole.replace(/\r+$/, "");
@@ -115,7 +116,11 @@ export async function* linesOf(list: List, encoding = "utf-8"): AsyncIterable<Li
         throw new FsError(EINVAL, `${list.name}: it has both lines and zero bytes`);
       }
       nr++;
-      if ((isExact ? text : text.trim()) !== "") yield { text, nr, isExact };
+      if ((isExact ? text : text.trim()) !== "") yield { text, nr: lastNr = nr, isExact };
+      // The zeros of a disk image would pass for the ends of lines.
+      else if (nr - lastNr > HEAD_BYTES) {
+        throw noList(`it has more than ${HEAD_BYTES} empty lines in a row`);
+      }
     }
   }
   for await (const chunk of asUtf8(list, encoding)) {
@@ -123,7 +128,7 @@ export async function* linesOf(list: List, encoding = "utf-8"): AsyncIterable<Li
     const bytes = Buffer.concat([rest, chunk]), last = bytes.lastIndexOf(end);
     if (last >= 0) yield* split(bytes.subarray(0, last));
     rest = bytes.subarray(last + 1);
-    if (rest.length > HEAD_BYTES) throw new FsError(EINVAL, `${list.name}: it is no list`);
+    if (rest.length > HEAD_BYTES) throw noList(`a line is longer than ${HEAD_BYTES >> 20} MiB`);
   }
   yield* split(rest);
 }

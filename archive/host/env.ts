@@ -17,21 +17,21 @@ import {
 } from "../base/policy/config.ts";
 import { findFlaw, type Flaw } from "../base/policy/flaws.ts";
 import { sourceOpener } from "../stored/sources/readers.ts";
-import { errnoOfCall } from "../stored/targets/disk_file.ts";
+import { errnoOfCall, reasonOfCall } from "../stored/targets/disk_file.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { inThreads } from "../stored/targets/hashing/hashers.ts";
 import { startLauncher } from "../stored/targets/launcher.ts";
 import { openTarget } from "../stored/targets/open.ts";
 import { DirectorySpool } from "../stored/targets/spool.ts";
 import type { Target } from "../base/target.ts";
-import { EINVAL, ENOENT, strerror } from "../../format/errno.ts";
+import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimeDir } from "../../fs/sys/host_dirs.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
-import { runtimePath } from "../../fs/sys/paths.ts";
+import { loadSmallFile, readSmallFile } from "../../fs/sys/small_file.ts";
 import { AgentFiles, warnIfOffline, warnOfOfflineKeys } from "./agent_files.ts";
 import type { CommandContext } from "./context.ts";
 import { placeOf, whyUnwritable } from "./places.ts";
@@ -49,12 +49,12 @@ function unreadableConfig(path: string, e: unknown): FsError {
   const errno = errnoOfCall(e);
   const hint = "; `scoutfs archive init --mount PATH --directory PATH` writes one, and " +
     "`scoutfs archive recover-config` prints one that is lost";
-  return new FsError(errno, `${path}: ${strerror(errno)}${errno === ENOENT ? hint : ""}`);
+  return new FsError(errno, `${path}: ${reasonOfCall(e)}${errno === ENOENT ? hint : ""}`);
 }
 
 export function configBytes(path: string): Uint8Array {
   try {
-    return Deno.readFileSync(runtimePath(path));
+    return readSmallFile(path);
   } catch (e) {
     throw unreadableConfig(path, e);
   }
@@ -62,7 +62,7 @@ export function configBytes(path: string): Uint8Array {
 
 /** Like `configBytes`, but lets a daemon go on serving. It may have to stage this very file. */
 export const configBytesInBackground = (path: string): Promise<Uint8Array> =>
-  Deno.readFile(runtimePath(path)).catch((e) => Promise.reject(unreadableConfig(path, e)));
+  loadSmallFile(path).catch((e) => Promise.reject(unreadableConfig(path, e)));
 
 export const readConfig = (path: string, users: UserLookup = blockingUsers()): Config =>
   parseConfig(path, configBytes(path), users);

@@ -7,7 +7,7 @@ import { basename, dirname, join, resolve } from "node:path";
 import { isDirectory, isFile } from "../stored/state/inodes.ts";
 import { isWithin } from "../transfer/history/paths.ts";
 import type { Config } from "../base/policy/config.ts";
-import { EISDIR, EXDEV } from "../../format/errno.ts";
+import { EISDIR, ENAMETOOLONG, EXDEV } from "../../format/errno.ts";
 import { O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { openFile } from "../../fs/live/file.ts";
@@ -15,6 +15,10 @@ import { coverOf, type MountEntry, mountTable } from "../../fs/sys/mount_table.t
 import { exists, realPath, resolvePath } from "../../fs/sys/paths.ts";
 import type { CommandContext } from "./context.ts";
 import type { HostEnv } from "./env.ts";
+
+/** Twice the names that fit into a path for a system call. */
+const MOST_NAMES = 4096;
+const SHOWN_CHARACTERS = 80;
 
 export const shownPath = ({ config }: HostEnv, path: string): string => join(config.mount, path);
 
@@ -95,8 +99,13 @@ function resolvedOutside(mounts: Mounts, path: string): string {
 }
 
 /** Returns `path` relative to the volume's root, or null if it is outside. */
-const below = (mounts: Mounts, path: string): string | null =>
-  fromRoot(mounts, resolvedOutside(mounts, path));
+function below(mounts: Mounts, path: string): string | null {
+  if (path.split("/").length - 1 > MOST_NAMES) {
+    const why = `the path has more than ${MOST_NAMES} names, which is the limit`;
+    throw new FsError(ENAMETOOLONG, `${path.slice(0, SHOWN_CHARACTERS)}…: ${why}`);
+  }
+  return fromRoot(mounts, resolvedOutside(mounts, path));
+}
 
 /**
  * Returns `path`, which need not exist, relative to the volume's root. With `orFromRoot`, a

@@ -10,12 +10,13 @@ import { extendLocksIfDue } from "../../archive/upkeep/reclaim/locks.ts";
 import { Home } from "../../archive/stored/state/home.ts";
 import { initArchive } from "../../archive/stored/state/ownership.ts";
 import { errnoOfCall, reasonOfCall } from "../../archive/stored/targets/disk_file.ts";
-import { bytesOfText } from "../../format/text.ts";
+import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { exists, removeFile } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
 import { placeOf } from "../../archive/host/places.ts";
+import { readSmallFile } from "../../fs/sys/small_file.ts";
 import { blockingUsers } from "../../archive/host/users.ts";
 import { requirePrivateCredentials } from "./credentials.ts";
 import type { DryRun, Report } from "./report.ts";
@@ -108,7 +109,7 @@ function writeNew(path: string, text: string): boolean {
       Deno.writeTextFileSync(path, text, { createNew: true, mode: 0o644 });
       return true;
     }
-    if (Deno.readTextFileSync(path) === text) return false;
+    if (textOfBytes(readSmallFile(path)) === text) return false;
   } catch (e) {
     throw new FsError(errnoOfCall(e), `cannot write ${path}: ${reasonOfCall(e)}`);
   }

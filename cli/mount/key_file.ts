@@ -56,7 +56,9 @@ async function readPrivate(path: string): Promise<Uint8Array> {
   try {
     await using file = await open(path, constants.O_RDONLY | constants.O_NONBLOCK);
     const info = await file.stat();
-    if (!info.isFile() || info.size > MAX_BYTES) throw refusal(path, EINVAL, "is no file of keys");
+    if (!info.isFile() || info.size > MAX_BYTES) {
+      throw refusal(path, EINVAL, `is no file of keys, which has at most ${MAX_BYTES >> 10} KiB`);
+    }
     if (info.uid !== 0 && info.uid !== Deno.uid()) {
       throw refusal(path, EACCES, `belongs to user ${info.uid}`);
     }

@@ -8,6 +8,7 @@ import type { FsError } from "../../fs/io/errors.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
+import { readSmallFile } from "../../fs/sys/small_file.ts";
 import { readKeyRecord } from "../../fs/volume/key_record.ts";
 import { openVolume } from "../../fs/volume/open.ts";
 import { type Census, takeCensus } from "../../net/census.ts";
@@ -35,7 +36,7 @@ export interface Definition {
 /** Reads a hand-edited text file. Returns null if it does not exist. */
 export function textOf(path: string): string | null {
   try {
-    return editedText(Deno.readFileSync(path));
+    return editedText(readSmallFile(path));
   } catch (e) {
     if (e instanceof Deno.errors.NotFound) return null;
     throw e;

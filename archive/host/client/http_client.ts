@@ -6,7 +6,7 @@
  * token never appears in a message.
  */
 
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { type IncomingMessage, request as plainRequest } from "node:http";
 import { request as tlsRequest } from "node:https";
 import { rootCertificates } from "node:tls";
@@ -27,10 +27,11 @@ import {
   type ShownFile,
   WLCG,
 } from "../../service/serve/protocol.ts";
-import { errnoOfCall } from "../../stored/targets/disk_file.ts";
-import { E2BIG, EAGAIN, ECONNRESET, EINVAL, EIO, strerror } from "../../../format/errno.ts";
+import { errnoOfCall, reasonOfCall } from "../../stored/targets/disk_file.ts";
+import { E2BIG, EAGAIN, ECONNRESET, EINVAL, EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { pause } from "../../../fs/sys/pause.ts";
+import { readSmallFile } from "../../../fs/sys/small_file.ts";
 import type { ArchiveConnection } from "./connection.ts";
 import { rechecked, type RecheckedFile } from "./recheck.ts";
 
@@ -49,9 +50,9 @@ type Method = keyof typeof SILENCE_MS;
 
 function textOf(what: string, path: string): string {
   try {
-    return readFileSync(path, "utf8");
+    return new TextDecoder().decode(readSmallFile(path));
   } catch (e) {
-    throw new FsError(errnoOfCall(e), `${what}: ${path}: ${strerror(errnoOfCall(e))}`);
+    throw new FsError(errnoOfCall(e), `${what}: ${path}: ${reasonOfCall(e)}`);
   }
 }
 

@@ -8,10 +8,10 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { Monitor } from "../../base/monitor.ts";
-import { errnoOfCall } from "../../stored/targets/disk_file.ts";
-import { EINVAL, strerror } from "../../../format/errno.ts";
+import { errnoOfCall, reasonOfCall } from "../../stored/targets/disk_file.ts";
+import { EINVAL } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { runtimePath } from "../../../fs/sys/paths.ts";
+import { readSmallFile } from "../../../fs/sys/small_file.ts";
 
 const LOOK_MS = 2000;
 /**
@@ -31,9 +31,9 @@ export interface KeyPair {
 
 function pemOf(option: string, path: string): string {
   try {
-    return Deno.readTextFileSync(runtimePath(path));
+    return new TextDecoder().decode(readSmallFile(path));
   } catch (e) {
-    throw new FsError(errnoOfCall(e), `${option}: ${path}: ${strerror(errnoOfCall(e))}`);
+    throw new FsError(errnoOfCall(e), `${option}: ${path}: ${reasonOfCall(e)}`);
   }
 }
 

@@ -18,6 +18,7 @@ import { O_DIRECT } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { addressOf, errno, F_SETFL, libc, O_CLOEXEC, sysError } from "../../../fs/sys/libc.ts";
 import { PAGE } from "../../../fs/sys/memory.ts";
+import { OversizedError } from "../../../fs/sys/small_file.ts";
 
 const REQUEST = { parameters: ["buffer"], result: "i32" } as const;
 const { symbols: c } = Deno.dlopen("librt.so.1", {
@@ -55,7 +56,8 @@ export function errnoOfCall(e: unknown): number {
   return errnoNumber(code ?? "") ?? Number(/\(os error (\d+)\)/.exec(message)?.[1] ?? EIO);
 }
 
-export const reasonOfCall = (e: unknown): string => strerror(errnoOfCall(e));
+export const reasonOfCall = (e: unknown): string =>
+  e instanceof OversizedError ? e.reason : strerror(errnoOfCall(e));
 
 type Submit = (request: Uint8Array<ArrayBuffer>) => number;
 

@@ -6,6 +6,7 @@
 import { basename } from "node:path";
 import { ENOENT } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { loadSmallFile } from "../../../fs/sys/small_file.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
 import type { TargetSettings } from "../../base/policy/config.ts";
 import {
@@ -57,7 +58,7 @@ export function openTarget(
 
 async function keyFileAt(path: string) {
   try {
-    return { name: basename(await Deno.realPath(path)), bytes: await Deno.readFile(path) };
+    return { name: basename(await Deno.realPath(path)), bytes: await loadSmallFile(path) };
   } catch (e) {
     if (errnoOfCall(e) === ENOENT) return null;
     throw new FsError(errnoOfCall(e), `${path}: ${reasonOfCall(e)}`);

@@ -60,7 +60,9 @@ export async function readIdentities(target: string, path: string): Promise<AgeI
     return fail(errnoOfCall(e) === ENOENT ? `${reasonOfCall(e)}: ${advice}` : reasonOfCall(e));
   };
   const { isFile, size, mode } = await Deno.stat(path).catch(failed);
-  if (!isFile || size > MOST_FILE_BYTES) fail("expected a small file from `age-keygen`");
+  if (!isFile || size > MOST_FILE_BYTES) {
+    fail(`expected a small file from \`age-keygen\`, of at most ${MOST_FILE_BYTES >> 20} MiB`);
+  }
   if ((mode! & TOO_OPEN) !== 0) fail("other users can read or change it: run `chmod 600` on it");
   const lines = decodeText(await Deno.readFile(path).catch(failed)).split("\n");
   const identities = lines.map((line) => line.trim()).flatMap((line, i) => {

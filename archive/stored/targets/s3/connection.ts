@@ -11,6 +11,7 @@
  */
 
 import { S3, type S3ClientConfig } from "@aws-sdk/client-s3";
+import { readSmallFile } from "../../../../fs/sys/small_file.ts";
 import type { ArchiveEnv, WallClock } from "../../../base/env.ts";
 import { TargetError, type TargetFailure } from "../../../base/errors.ts";
 import { type BucketAddress, bucketAddress, type S3Settings } from "../../../base/policy/schema.ts";
@@ -448,7 +449,7 @@ export class S3Connection implements Disposable {
     if (ca === undefined) return [];
     let text: string;
     try {
-      text = Deno.readTextFileSync(ca);
+      text = new TextDecoder().decode(readSmallFile(ca));
     } catch (e) {
       throw this.failure(`ca ${ca}: ${reasonOfCall(e)}`);
     }

@@ -10,6 +10,7 @@
 
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
+import { loadSmallFile } from "../../../../fs/sys/small_file.ts";
 import { ANY_OBJECT, parseJson } from "../../../base/json.ts";
 import { decodeText } from "../../../base/policy/document.ts";
 import type { S3Settings } from "../../../base/policy/schema.ts";
@@ -174,7 +175,7 @@ async function contentsOf(file: string): Promise<Uint8Array> {
   const late = Promise.withResolvers<never>();
   const silence = new KeysError(`no answer for ${DEADLINE_SECONDS} s`);
   const timer = setTimeout(() => late.reject(silence), DEADLINE_SECONDS * 1000);
-  const read = Deno.readFile(file).catch((e) => Promise.reject(new KeysError(reasonOfCall(e))));
+  const read = loadSmallFile(file).catch((e) => Promise.reject(new KeysError(reasonOfCall(e))));
   return await Promise.race([read, late.promise]).finally(() => clearTimeout(timer));
 }
 
