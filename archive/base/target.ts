@@ -161,6 +161,11 @@ export interface Target extends Disposable {
    * cartridge. `init` calls this.
    */
   prepare(): Promise<void>;
+  /**
+   * Whether a bucket has refused its latest listing of unfinished uploads. Undefined if it has not
+   * been asked since the last call. This makes no request.
+   */
+  takeSweepRefusal?(): boolean | undefined;
   store(key: string, source: ByteSource): Promise<void>;
   /**
    * Makes an existing object durable, in case its writer died before it had synced the object. Only
@@ -207,6 +212,10 @@ export interface RemovableTarget extends Target {
    */
   remove(key: string): Promise<void>;
 }
+
+/** What a bucket's refusal to list unfinished uploads means to the administrator. */
+export const LEFT_UPLOADS = "the parts of unfinished uploads stay, and are billed: " +
+  "the keys need s3:ListBucketMultipartUploads and s3:AbortMultipartUpload";
 
 export type ReadableTarget = Pick<Target, "read">;
 

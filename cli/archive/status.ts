@@ -7,6 +7,7 @@ import {
 } from "../../archive/service/status/status.ts";
 import { type ArchiveVerdict, LEVELS, verdictOf } from "../../archive/service/status/verdict.ts";
 import type { NotChecked } from "../../archive/base/import_source.ts";
+import { LEFT_UPLOADS } from "../../archive/base/target.ts";
 import type { ImportStatus, Need } from "../../archive/transfer/import/status.ts";
 import type { MediumStatus } from "../../archive/stored/copies/health.ts";
 import type { VerifyRound } from "../../archive/stored/copies/verify_pace.ts";
@@ -128,11 +129,12 @@ function rowsOf(env: HostEnv, status: ArchiveStatus, holders: ShownHolders): str
       ...one.files.map((path) => ["", shownPath(env, path)]),
     ]),
     ["metadata device", spaceText(status.metaSpace)],
-    ...status.targets.flatMap(({ name, problem, host, state }) => [
+    ...status.targets.flatMap(({ name, problem, host, state, leavesUploads }) => [
       [
         `target ${name}`,
         problem ? "failing" : host ? `see on ${host}` : STATES[state ?? "current"],
       ],
+      ...leavesUploads ? [["  uploads", LEFT_UPLOADS]] : [],
       ...status.media.filter(({ target }) => target === name).map(mediumRow),
       ...status.locks.filter(({ target }) => target === name).flatMap(lockRows),
       ...status.rehearsals.filter(({ target }) => target === name).flatMap((rehearsal) => [

@@ -23,6 +23,7 @@ import { type LockStatus, lockStatus } from "../../upkeep/reclaim/locks.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { Imports } from "../../stored/state/imports.ts";
 import { LastStored, type TargetState } from "../../stored/state/last_stored.ts";
+import { leavesUploads } from "../../stored/state/left_uploads.ts";
 import { REPLACED } from "../../stored/state/name_notes.ts";
 import { requireOwnedByListing } from "../../stored/state/ownership.ts";
 import { awaitsItsImport, originOf } from "../../stored/state/origin.ts";
@@ -61,6 +62,16 @@ import { heldWriters, type WriterStatus } from "./writers.ts";
 import { isGood, type Safety, safetyOf, stateOn } from "../../stored/copies/safety.ts";
 import { type RulesStatus, rulesStatus } from "../../transfer/copy/changed_rules.ts";
 
+interface TargetStatus {
+  name: string;
+  problem: string | null;
+  /** Set if the target can be used only from another host, and names that host. */
+  host?: string;
+  state?: TargetState;
+  /** Set if the keys of a bucket may not list unfinished uploads. */
+  leavesUploads?: true;
+}
+
 /** Times are milliseconds since 1970. */
 export interface ArchiveStatus extends Health {
   readonly archive: string;
@@ -78,8 +89,7 @@ export interface ArchiveStatus extends Health {
   /** The size and the free space of the metadata device, in bytes, without its reserve. */
   readonly metaSpace: { total: number; free: number };
   readonly offline: OfflineStatus;
-  /** `host` is set if the target can be used only from another host, and names that host. */
-  readonly targets: { name: string; problem: string | null; host?: string; state?: TargetState }[];
+  readonly targets: TargetStatus[];
   /** The state of the object locks on each target that has `lock_for`. */
   readonly locks: LockStatus[];
   /** The last rehearsal of each target that has had one. */
@@ -234,13 +244,17 @@ function notingUnreadable(volume: Volume, unreadable: Set<number>): Volume {
 }
 
 /** Throws if the target cannot do what this host's configuration asks of it. */
-async function stateOf(archive: Archive, target: Target): Promise<TargetState> {
+async function stateOf(
+  archive: Archive,
+  target: Target,
+): Promise<Pick<TargetStatus, "state" | "leavesUploads">> {
   const id = await requireOwnedByListing(archive, target), { name } = target;
   if (targetsInUse(archive.policy).includes(name)) {
     await new StoreFence(archive, name, id).requireOpen();
   }
   await requireKeys(archive, target, id);
-  return await new LastStored(archive, target, id).state();
+  const state = await new LastStored(archive, target, id).state();
+  return { state, ...await leavesUploads(archive, id) && { leavesUploads: true } };
 }
 
 async function readStatus(
@@ -257,7 +271,7 @@ async function readStatus(
       const state = await stateOf(archive, target).catch(rethrowIfFatal);
       return state instanceof FsError
         ? { name, problem: state.message }
-        : { name, problem: null, state };
+        : { name, problem: null, ...state };
     }),
   );
   let stageRequests = (await waitingInRequests(archive)).files,

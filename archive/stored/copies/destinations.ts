@@ -29,6 +29,7 @@ import type { Archive } from "../state/home.ts";
 import { LastStored } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, PackRecords } from "../state/pack_records.ts";
+import { noteLeftUploads } from "../state/left_uploads.ts";
 import { noteShortLocks } from "../state/short_locks.ts";
 import { noteKeys, requireKeys } from "../state/used_keys.ts";
 import { DrainedError, StoreFence } from "../state/store_fence.ts";
@@ -236,6 +237,7 @@ export class Destinations {
     await storeVerified(to, key, pack, this.archive.hashers, written);
     await new LastStored(this.archive, to, id).advance(key);
     await noteShortLocks(this.archive, to, id);
+    await noteLeftUploads(this.archive, to, id);
     this.#recovered(to.name);
     return this.#verified(id, key);
   }

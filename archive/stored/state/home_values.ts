@@ -141,6 +141,8 @@ export interface HomeValues {
   [key: `locks.${string}`]: LockState;
   /** By target id: true if some objects were stored without their locks (short_locks.ts). */
   [key: `unlocked.${string}`]: boolean;
+  /** By target id: true if the keys may not list unfinished uploads (left_uploads.ts). */
+  [key: `unswept.${string}`]: boolean;
 
   /**
    * How often a tree index has been updated (stored/tree/update.ts). The key ends in a hash of the

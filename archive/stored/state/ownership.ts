@@ -22,6 +22,7 @@ import type { Target } from "../../base/target.ts";
 import { type Archive, Home, PREFIX, setRootOnly } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
 import { LastStored, NO_PACK } from "./last_stored.ts";
+import { noteLeftUploads } from "./left_uploads.ts";
 import { PackRecords } from "./pack_records.ts";
 import { StoreFence, targetsInUse } from "./store_fence.ts";
 
@@ -403,6 +404,7 @@ export async function initArchive(
     const id = found.label?.target ?? await claim(archive, target, found);
     requireDistinct(names, target, id);
     await home.set(`target.${target.name}`, id);
+    await noteLeftUploads(archive, target, id);
     if (replace.includes(target.name)) await new StoreFence(archive, target.name, id).takeDown();
   }
   await env.volume.sync();

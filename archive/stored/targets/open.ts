@@ -144,6 +144,7 @@ function lazyS3(name: string, settings: S3Settings, env: TargetEnv & S3Env): Rem
       },
     },
     prepare: async () => (await loaded()).prepare(),
+    takeSweepRefusal: () => target?.takeSweepRefusal(),
     store: async (key, source) => (await loaded()).store(key, source),
     sizeOf: async (key) => (await loaded()).sizeOf(key),
     async *read(key, options) {

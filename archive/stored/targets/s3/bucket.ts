@@ -11,6 +11,7 @@ import { probeKey, proveTarget } from "../probe.ts";
 import { ScopedReader } from "../scope.ts";
 import {
   type ByteSource,
+  LEFT_UPLOADS,
   type ReadCost,
   type ReadOptions,
   type RemovableTarget,
@@ -49,6 +50,7 @@ export class S3Target implements RemovableTarget {
     mayBeOfObject,
   });
   #sweptAt = -Infinity;
+  #isSweepRefused: boolean | undefined;
 
   constructor(
     readonly name: string,
@@ -67,14 +69,13 @@ export class S3Target implements RemovableTarget {
     await this.ensureBucket();
     await proveTarget(this, key, `it overwrites objects; ${UNCONDITIONAL}`);
     await new BucketTrial(this, connection, this.#thaws).run();
-    const problem = await this.upkeepProblem();
-    if (problem !== null) connection.noteOnce("sweep", problem);
+    await this.#unfinishedUploads(PACKS);
   }
 
-  async upkeepProblem(): Promise<string | null> {
-    const uploads = await this.#unfinishedUploads(PACKS).catch(except(403));
-    return uploads !== null ? null : "the parts of unfinished uploads stay, and are billed: " +
-      "the keys need s3:ListBucketMultipartUploads and s3:AbortMultipartUpload";
+  takeSweepRefusal(): boolean | undefined {
+    const isRefused = this.#isSweepRefused;
+    this.#isSweepRefused = undefined;
+    return isRefused;
   }
 
   protected async ensureBucket(ObjectLockEnabledForBucket?: true): Promise<void> {
@@ -116,14 +117,18 @@ export class S3Target implements RemovableTarget {
     return Promise.resolve(undefined);
   }
 
+  /** Returns null if the keys may not list them. */
   async #unfinishedUploads(folder: string) {
     const { connection } = this, { bucket: Bucket, prefix } = connection.address;
-    const { Uploads = [] } = await connection.request(
+    const listing = await connection.request(
       "abort uploads in",
       folder,
       (s3) => s3.listMultipartUploads({ Bucket, Prefix: prefix + folder }),
-    );
-    return Uploads;
+    ).catch(except(403));
+    this.#isSweepRefused = listing === null;
+    if (listing !== null) return listing.Uploads ?? [];
+    connection.noteOnce("sweep", LEFT_UPLOADS);
+    return null;
   }
 
   /**
@@ -136,6 +141,7 @@ export class S3Target implements RemovableTarget {
     this.#sweptAt = performance.now();
     for (const folder of WITH_LARGE_OBJECTS) {
       const uploads = await this.#unfinishedUploads(folder);
+      if (uploads === null) return;
       // Use the server's clock. If ours is ahead, other hosts' running uploads would look old.
       const before = Date.now() + connection.skewMs - DAY_MS;
       for (const { Key, UploadId } of uploads.filter((one) => Number(one.Initiated) < before)) {

@@ -543,10 +543,12 @@ faultTest("in a reply of status 200, the error's code decides", {}, async (serve
 });
 
 faultTest("keys that may not list uploads are named by init", {}, async (server, target) => {
-  assert.equal(await target.upkeepProblem(), null);
+  await target.prepare();
+  assert.equal(target.takeSweepRefusal(), false);
   server.fault = ({ op }) => op === "uploads" ? refusal(403, "AccessDenied") : undefined;
   await target.prepare();
   assert.match(notes.at(-1)!, /unfinished uploads .* s3:ListBucketMultipartUploads/);
+  assert.deepEqual([target.takeSweepRefusal(), target.takeSweepRefusal()], [true, undefined]);
 });
 
 faultTest("our old uploads are aborted, and no others", {}, async (server, target) => {
