@@ -30,7 +30,7 @@ const LOOK_MS = 4;
 async function giveWay({ clock, progress }: ArchiveEnv): Promise<void> {
   const since = progress.newestWaiterAt;
   if (since === null) return;
-  while (progress.newestWaiterAt === since && Math.abs(clock.now() - since) < FRESH_MS) {
+  while (progress.newestWaiterAt === since && clock.monotonic() - since < FRESH_MS) {
     await clock.sleep(LOOK_MS);
   }
 }
@@ -53,5 +53,5 @@ export function inBackground<T extends ArchiveEnv>(env: T): T {
   });
   const sleep = (ms: number) =>
     ms > 0 ? env.clock.sleep(ms) : env.clock.sleep(LOOK_MS).then(() => giveWay(env));
-  return { ...env, volume, clock: { now: () => env.clock.now(), sleep } };
+  return { ...env, volume, clock: { ...env.clock, sleep } };
 }

@@ -58,7 +58,7 @@ export const BEAT_MS = 500;
 const LEASE_MS = 10_000;
 /**
  * The most elapsed time that one beat adds to the forecaster's timers. The limit is needed because
- * the clock can jump and this process can be suspended.
+ * this process can be suspended.
  */
 const MOST_BEAT_MS = 2000;
 const DEAD_REPORT_MS = 10 * REPORT_EVERY_MS;
@@ -130,8 +130,8 @@ export class Forecaster {
   constructor(private readonly member: Member, private readonly pressure: Pressure) {}
 
   async beat(agent: Agent): Promise<void> {
-    const { volume, clock, policy } = agent, now = clock.now();
-    const ms = Math.min(Math.abs(now - (this.#beatAt ?? now)), MOST_BEAT_MS);
+    const { volume, clock, policy } = agent, now = clock.monotonic();
+    const ms = Math.min(now - (this.#beatAt ?? now), MOST_BEAT_MS);
     const state = await readSpaceState(agent), old = state.forecast, isNew = this.#written === null;
     const reports = await this.#liveReports(agent, state, ms), blocked = this.#blocked;
     const isAsked = this.pressure.hasWriters = reports.length > 0;
@@ -241,7 +241,7 @@ export class Forecaster {
    */
   #roomForReaders({ staging, clock }: Agent): number {
     const lacks = [...this.member.peers.values()].map(({ lacksBytes }) => lacksBytes ?? 0);
-    const lack = Math.max(staging.lackAt(clock.now()), ...lacks);
+    const lack = Math.max(staging.lackAt(clock.monotonic()), ...lacks);
     if (lack === 0 || this.#uncopiedMs > HOLD_MS || this.#hasFoundNothing) this.#vainLack = lack;
     return lack === this.#vainLack ? 0 : lack;
   }

@@ -120,7 +120,7 @@ export async function runStep(
   { name, run, isEndless }: Pick<Job, "name" | "run" | "isEndless">,
 ): Promise<JobResult> {
   const { monitor, clock } = agent;
-  using _step = isEndless ? null : monitor.beginStep(name, clock.now());
+  using _step = isEndless ? null : monitor.beginStep(name, clock.monotonic());
   const result = await run(agent).catch((e) => ({ ...NOTHING_DONE, problems: stoppedBy(name)(e) }));
   if (!result.problems.some(({ subject }) => subject === name)) monitor.clear(name);
   for (const problem of result.problems) monitor.show(problem);

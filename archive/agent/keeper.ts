@@ -213,7 +213,7 @@ export async function keep(
         agent.monitor.since.newestPoint = await newestPointTime(agent);
       }),
       stageQueued: () => queue.take(),
-      isStuck: ({ clock }) => pressure.isStuckAt(clock.now()),
+      isStuck: ({ clock }) => pressure.isStuckAt(clock.monotonic()),
       savesOnTapeNow: false,
     }),
     ...wholePasses(term, () => pressure.hasWriters),

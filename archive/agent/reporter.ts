@@ -80,7 +80,7 @@ export class Reporter {
     if (asked instanceof FsError) return;
     [this.#asked, this.#changes] = [asked, changes];
     if (asked === null || asked === before || before === undefined) return;
-    const { host, pid, id } = this.self, { monitor, clock } = agent, now = clock.now();
+    const { host, pid, id } = this.self, { monitor, clock } = agent, now = clock.monotonic();
     const waits = this.stager.waits;
     const written = writeActivity(agent, id, {
       host,
@@ -101,7 +101,7 @@ export class Reporter {
     const rateOf = (name: string, total: number): number => {
       const meter = this.#meters.get(name) ?? new Meter();
       this.#meters.set(name, meter);
-      meter.add(clock.now(), total);
+      meter.add(clock.monotonic(), total);
       return meter.perSecond;
     };
     const unstamped = monitor.done.copied.bytes - monitor.stampedBytes;

@@ -113,7 +113,7 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
 function endedBy<T extends Archive>(archive: T, end: AbortSignal): T {
   const signal = AbortSignal.any([archive.signal, end]);
   const sleep = (ms: number) => archive.clock.sleep(ms).then(() => signal.throwIfAborted());
-  return { ...archive, signal, clock: { now: () => archive.clock.now(), sleep } };
+  return { ...archive, signal, clock: { ...archive.clock, sleep } };
 }
 
 const takingJobs = (member: Member): Job => ({

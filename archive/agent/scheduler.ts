@@ -5,7 +5,7 @@
  * Invariants:
  * - Two runs of the same job never overlap, and each job has its own pause.
  * - Each run gets the current configuration, and a reload ends every pause.
- * - Pauses are counted in ticks of the timer, since the clock can jump.
+ * - Pauses are counted in ticks of the timer.
  * - A problem counts as resolved only when a complete run has not found it again.
  */
 
@@ -17,7 +17,7 @@ import { type Agent, renewedAgent } from "../agent.ts";
 import { type Job, type JobRun, pauseAfter, runStep } from "./job.ts";
 
 const TICK_MS = 250, ASLEEP_TICK_MS = 1000;
-/** Caps a run's measured duration, so that a jump of the clock cannot cause an endless pause. */
+/** Caps a run's measured duration, so that one very slow run does not cause a pause of hours. */
 const MOST_TOOK_MS = 300_000;
 /**
  * The longest time for which `Job.yields` can postpone a job. This limit ensures that copies are
@@ -43,9 +43,9 @@ export async function nextTick(
   if (progress.sleep === null || progress.hasRequests || !mayDoze) {
     return await clock.sleep(ms).then(() => ms);
   }
-  const began = clock.now(), mostMs = inStep(began, ASLEEP_TICK_MS);
+  const began = clock.monotonic(), mostMs = inStep(clock.now(), ASLEEP_TICK_MS);
   await Promise.race([clock.sleep(mostMs), progress.sleep]);
-  return Math.round(Math.min(Math.abs(clock.now() - began), mostMs) / TICK_MS) * TICK_MS;
+  return Math.round(Math.min(clock.monotonic() - began, mostMs) / TICK_MS) * TICK_MS;
 }
 
 class Runner {
@@ -96,9 +96,9 @@ class Runner {
   }
 
   async run(agent: Agent): Promise<JobResult> {
-    const began = agent.clock.now(), wakeCount = this.job.wakeCount?.(agent);
+    const began = agent.clock.monotonic(), wakeCount = this.job.wakeCount?.(agent);
     const { changes } = agent.progress, result = await runStep(agent, this.job);
-    const tookMs = Math.min(Math.max(0, agent.clock.now() - began), MOST_TOOK_MS);
+    const tookMs = Math.min(agent.clock.monotonic() - began, MOST_TOOK_MS);
     const failuresInARow = hasFailed(result) ? (this.#last?.failuresInARow ?? 0) + 1 : 0;
     this.#last = { agent, wakeCount, changes, result, tookMs, failuresInARow };
     this.#ms = 0;

@@ -57,7 +57,7 @@ export const releasing = (pressure: Pressure): Job => ({
     }
     return {
       progress: progress.releasedBytes > before ? "some" : "none",
-      problems: pressure.isStuckAt(clock.now()) ? [STUCK] : [],
+      problems: pressure.isStuckAt(clock.monotonic()) ? [STUCK] : [],
     };
   },
   // When space is short, rest after a pass that released nothing. Such a pass may have read the
@@ -93,7 +93,7 @@ export function copying(pressure: Pressure, pass: Job["run"]): Job {
         const share = { none: SHARE.urgent };
         return { everyMs: 0, share, mostMs: Math.min(mostMs, WAIT_SHARE * writeWaitMs || mostMs) };
       }
-      const everyMs = pollAfter(POLL.fullDevice, Math.abs(clock.now() - busyAt));
+      const everyMs = pollAfter(POLL.fullDevice, clock.monotonic() - busyAt);
       return { everyMs, busyMs: 0, share: { none: SHARE.repeated }, mostMs };
     },
   };
@@ -104,7 +104,8 @@ export function copying(pressure: Pressure, pass: Job["run"]): Job {
  * can happen for a large file even while the device is far below its watermark.
  */
 export const lacksStagingRoom = ({ staging, clock }: Agent, member: Member): boolean =>
-  staging.lacksRoomAt(clock.now()) || member.peers.values().some(({ lacksRoom }) => lacksRoom);
+  staging.lacksRoomAt(clock.monotonic()) ||
+  member.peers.values().some(({ lacksRoom }) => lacksRoom);
 
 /**
  * Returns a job that, when space is short, repairs the packs of the files that are next to be

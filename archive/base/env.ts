@@ -18,6 +18,11 @@ import type { ByteSource, Target } from "./target.ts";
 export interface WallClock {
   /** Returns whole milliseconds since 1970. The time can jump forward or backward. */
   now(): number;
+  /**
+   * Returns whole milliseconds on a clock that nobody can set, for pauses, deadlines and durations.
+   * Its origin is long ago and differs between processes, so never store or send a reading.
+   */
+  monotonic(): number;
   /** Waits for `ms`. If `ArchiveEnv.signal` aborts, the wait rejects with the signal's reason. */
   sleep(ms: number): Promise<void>;
 }

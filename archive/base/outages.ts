@@ -36,7 +36,6 @@ export class Outages {
 
   has({ name }: Target, now: number): boolean {
     const outage = this.#byName.get(name);
-    // The clock may have been set back.
-    return outage !== undefined && Math.abs(now - outage.at) < outage.ms;
+    return outage !== undefined && now - outage.at < outage.ms;
   }
 }

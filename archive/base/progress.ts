@@ -44,7 +44,7 @@ export class AgentProgress {
    * own counts until it has been read back, and a pack in a batch only until it has been added.
    */
   storingBytes = 0;
-  /** When the oldest and the newest of the current waits for offline data began. */
+  /** When the oldest and the newest of the current waits for offline data began (monotonic). */
   oldestWaiterAt: number | null = null;
   newestWaiterAt: number | null = null;
   /**
@@ -123,13 +123,13 @@ export class AgentProgress {
    * Returns a function for a pack's transfers to call while they move. It notes steps on the pack's
    * `files`, since storing one pack and reading it back can outlast `write_wait` on a slow link.
    */
-  stepsOn(files: Iterable<CopiedFile>, clock: { now(): number }): () => void {
+  stepsOn(files: Iterable<CopiedFile>, clock: { monotonic(): number }): () => void {
     // The oldest file comes last, and so becomes `workingOn`. It counts for the most waits.
     const newestFirst = [...files].sort((a, b) => b.dataSeq - a.dataSeq);
-    let notedAt = clock.now();
+    let notedAt = clock.monotonic();
     return () => {
-      if (Math.abs(clock.now() - notedAt) < STEP_MS) return;
-      notedAt = clock.now();
+      if (clock.monotonic() - notedAt < STEP_MS) return;
+      notedAt = clock.monotonic();
       for (const file of newestFirst) this.noteWorkOn(file, 0);
     };
   }

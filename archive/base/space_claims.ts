@@ -60,17 +60,16 @@ export class SpaceClaims {
   readersRoom = 0;
   /**
    * The cached result of a failure to make room. `most` is the most bytes that would have fitted,
-   * and `mostHeld` is the same limit for a file that a stage request holds online. Between the
-   * times `from` and `until`, larger files are refused at once.
+   * and `mostHeld` is the same limit for a file that a stage request holds online. Before the
+   * time `until`, larger files are refused at once.
    */
-  refusal = { most: Infinity, mostHeld: Infinity, from: 0, until: 0 };
+  refusal = { most: Infinity, mostHeld: Infinity, until: 0 };
   /**
    * The last count of the space that releasing can free (`transfer/space/outlook.ts`). The count
-   * may still be running. Between the times `from` and `until`, it is reused for any file that
+   * may still be running. Before the time `until`, it is reused for any file that
    * needs at most `bytes`. `supply` resolves to null if the count fails.
    */
-  lastCount: { supply: Promise<Supply | null>; bytes: number; from: number; until: number } | null =
-    null;
+  lastCount: { supply: Promise<Supply | null>; bytes: number; until: number } | null = null;
   /**
    * The small and the large files that are queued for releasing before these positions were found
    * to wait for these failing targets (`transfer/space/release_queue.ts`).
@@ -86,7 +85,7 @@ export class SpaceClaims {
   lack = { bytes: 0, at: 0 };
 
   lackAt(now: number): number {
-    return Math.abs(now - this.lack.at) < LACK_MS ? this.lack.bytes : 0;
+    return now - this.lack.at < LACK_MS ? this.lack.bytes : 0;
   }
 
   /**
@@ -96,7 +95,7 @@ export class SpaceClaims {
   refusedAt = -Infinity;
 
   lacksRoomAt(now: number): boolean {
-    return Math.abs(now - this.refusedAt) < LACK_MS;
+    return now - this.refusedAt < LACK_MS;
   }
 
   get pendingBytes(): number {

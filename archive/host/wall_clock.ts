@@ -17,5 +17,6 @@ export function systemWallClock(signal: AbortSignal): WallClock {
     signal.throwIfAborted();
     if (ms > LONGEST_TIMER_MS) await sleep(ms - LONGEST_TIMER_MS);
   };
-  return { now: Date.now, sleep };
+  const monotonic = () => Math.floor(performance.timeOrigin + performance.now());
+  return { now: Date.now, monotonic, sleep };
 }

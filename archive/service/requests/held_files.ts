@@ -86,7 +86,7 @@ export class HeldFiles {
   forgetExpired(now: number): void {
     const files = this.#readings.values()
       .reduce((sum, { inos, record }) => sum + inos.length + record.head.parts * PART_FILES, 0);
-    this.#forget(({ at }) => Math.abs(now - at) >= rereadAfter(files));
+    this.#forget(({ at }) => now - at >= rereadAfter(files));
   }
 
   /**
@@ -154,7 +154,7 @@ export class HeldFiles {
       });
     }
     if (awaitsAdmission(record)) keepAskedSpace(record, spaces, shrunk);
-    this.#readings.set(record.info.ino, { inos, spaces, record, at: archive.clock.now() });
+    this.#readings.set(record.info.ino, { inos, spaces, record, at: archive.clock.monotonic() });
     return { inos, spaces, rewritten };
   }
 }

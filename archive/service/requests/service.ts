@@ -32,7 +32,7 @@ const PROGRESS_STEPS = 2,
   LOOK_STEPS = 20;
 /** How long users can still query a request after it has ended. */
 const KEPT_MS = DAY_MS;
-/** Caps a scan's measured duration, so that a clock jump cannot cause an endless pause after it. */
+/** Caps a scan's measured duration, so that one very slow scan does not cause a pause of hours. */
 const MOST_TOOK_MS = 300_000;
 /**
  * The most passes that `serveOnce` makes over the queue. It makes another pass because the end of
@@ -93,10 +93,10 @@ class RequestScan {
 
   /** Runs the job once. Never rejects, but stores an error in `thrown`. */
   run(first: Agent): Promise<void> {
-    const agent = renewedAgent(first), began = agent.clock.now(), end = new AbortController();
+    const agent = renewedAgent(first), began = agent.clock.monotonic(), end = new AbortController();
     const finish = (thrown: Task["thrown"], leastRestMs = 0) => {
       this.thrown = end.signal.aborted ? null : thrown;
-      const tookMs = Math.min(agent.clock.now() - began, MOST_TOOK_MS);
+      const tookMs = Math.min(agent.clock.monotonic() - began, MOST_TOOK_MS);
       this.#restMs = Math.max(restAfter(tookMs, this.share), leastRestMs);
       this.#running = null;
     };
@@ -219,7 +219,7 @@ export class RequestService implements AsyncDisposable {
         if (task !== null) this.#tasks.set(record.info.ino, task);
       }
     }
-    this.#heldFiles.forgetExpired(clock.now());
+    this.#heldFiles.forgetExpired(clock.monotonic());
     this.#admission.isDue = this.#waiting.size > 0;
   }
 

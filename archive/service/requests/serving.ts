@@ -176,7 +176,7 @@ export class Serving {
     const { all = 0, done = 0 } = tally?.work ?? {}, now = clock.now();
     const expectedAt = done === 0 || tally!.later > 0
       ? null
-      : Math.round(now + (now - this.#plannedAt) * (all - done) / done);
+      : Math.round(now + (clock.monotonic() - this.#plannedAt) * (all - done) / done);
     const set = fieldsOf({ progress: { ...this.#progress, expectedAt } });
     await this.#write({ ino: this.record.info.ino, set }).catch((e: unknown) => {
       this.#progress = { ...this.#progress, completedAt: null };
@@ -192,7 +192,8 @@ export class Serving {
   });
 
   async *#offlineFiles(tally: Tally): AsyncIterable<(StageListEntry | PositionedFile)[]> {
-    const { first, record, dependencies: { signal, inTurn } } = this, began = first.clock.now();
+    const { first, record, dependencies: { signal, inTurn } } = this,
+      began = first.clock.monotonic();
     for (let nr = 0; nr < record.head.parts; nr++) {
       yield await inTurn(async () => {
         signal.throwIfAborted();
@@ -200,8 +201,8 @@ export class Serving {
       });
     }
     this.#tally = tally;
-    this.#plannedAt = first.clock.now();
-    this.readMs = Math.max(0, this.#plannedAt - began);
+    this.#plannedAt = first.clock.monotonic();
+    this.readMs = this.#plannedAt - began;
   }
 
   /** Counts the files of one part of the list, and sets their holds. Returns the files to stage. */

@@ -95,7 +95,7 @@ export class Top {
   }
 
   async #queues(): Promise<Record<"copy" | "stage", Counted>> {
-    const { archive } = this, { volume, clock } = archive, began = clock.now();
+    const { archive } = this, { volume, clock } = archive, began = clock.monotonic();
     if (this.#counted !== null && began < this.#counted.until) return this.#counted;
     await volume.sync();
     const { backlog: copy } = await uncopied(archive), stage = await waitingInRequests(archive);
@@ -104,7 +104,7 @@ export class Top {
       stage.files++;
       stage.bytes += Math.min(info.size, info.offlineBlocks * SM_SIZE);
     });
-    const until = clock.now() + restAfter(clock.now() - began, SHARE.repeated);
+    const until = clock.monotonic() + restAfter(clock.monotonic() - began, SHARE.repeated);
     this.#counted = { copy, stage: { ...stage, isPartial }, until };
     return this.#counted;
   }

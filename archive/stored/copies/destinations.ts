@@ -161,8 +161,8 @@ export class Destinations {
   }
 
   #pauseOf(name: string): TargetProblem | undefined {
-    const problem = this.#problems.get(name), now = this.archive.clock.now();
-    return problem && Math.abs(now - problem.at) < problem.pauseMs ? problem : undefined;
+    const problem = this.#problems.get(name), now = this.archive.clock.monotonic();
+    return problem && now - problem.at < problem.pauseMs ? problem : undefined;
   }
 
   /**
@@ -337,7 +337,7 @@ export class Destinations {
     const isAtLimit = failures > 1 && pauseMs === backoff(BACKOFF[kind], failures - 1);
     this.#problems.set(name, {
       error,
-      at: clock.now(),
+      at: clock.monotonic(),
       pauseMs,
       failures: failures - Number(isAtLimit),
     });

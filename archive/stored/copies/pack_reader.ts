@@ -71,11 +71,11 @@ export class PackReader {
     location: CopyLocation,
     read: (location: CopyLocation) => Promise<T>,
   ): Promise<T> {
-    const { clock, progress } = this.copies.archive, began = clock.now();
+    const { clock, progress } = this.copies.archive, began = clock.monotonic();
     try {
       return await read(location);
     } catch (e) {
-      progress.outages.note(location.target, e, began, clock.now());
+      progress.outages.note(location.target, e, began, clock.monotonic());
       const damage = await proofOfDamage(this.copies.archive, location, e);
       // Ignore a failure to mark the copy as bad. A full metadata device must not keep the caller
       // from trying the next copy.
@@ -129,7 +129,7 @@ export class PackReader {
   }
 
   #compare(a: Target, b: Target): number {
-    const { preferred } = this, { clock, progress } = this.copies.archive, now = clock.now();
+    const { preferred } = this, { clock, progress } = this.copies.archive, now = clock.monotonic();
     const outage = (target: Target) => Number(progress.outages.has(target, now));
     const rank = ({ name }: Target) =>
       preferred.includes(name) ? preferred.indexOf(name) : preferred.length;

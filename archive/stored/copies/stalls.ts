@@ -62,7 +62,7 @@ function awaitedAmong(drives: readonly DriveState[], isStalled: (drive: DriveSta
 
 /** Looks at the drives. The keeper calls this about once a minute. */
 export function giveUpStalledStores({ targets, policy, clock }: Archive): void {
-  const now = clock.now();
+  const now = clock.monotonic();
   for (const [name, target] of targets) {
     const drives = tapesOf(target)?.state().drives;
     // Waiting costs nothing if no other target takes copies.

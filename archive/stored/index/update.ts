@@ -45,7 +45,7 @@ class IndexProgress implements Disposable {
   #pausedAt: number;
 
   constructor(private readonly env: ReadingEnv, private readonly pending: readonly FoundPoint[]) {
-    this.#toldAt = this.#pausedAt = env.clock.now();
+    this.#toldAt = this.#pausedAt = env.clock.monotonic();
     this.#phase = env.monitor.begin("indexing the catalog", "step");
   }
 
@@ -53,12 +53,12 @@ class IndexProgress implements Disposable {
     const { clock, monitor, signal } = this.env;
     signal.throwIfAborted();
     const steps = ++this.#phase.count;
-    if (steps % STEPS_PER_PAUSE === 0 || Math.abs(clock.now() - this.#pausedAt) >= MS_PER_PAUSE) {
+    if (steps % STEPS_PER_PAUSE === 0 || clock.monotonic() - this.#pausedAt >= MS_PER_PAUSE) {
       await clock.sleep(0);
-      this.#pausedAt = clock.now();
+      this.#pausedAt = clock.monotonic();
     }
-    if (Math.abs(clock.now() - this.#toldAt) < PROGRESS_MS || steps < STEPS_PER_PAUSE) return;
-    this.#toldAt = clock.now();
+    if (clock.monotonic() - this.#toldAt < PROGRESS_MS || steps < STEPS_PER_PAUSE) return;
+    this.#toldAt = clock.monotonic();
     const share = Math.min(99, Math.floor(100 * steps / stepsFor(this.pending)));
     monitor.log(`indexing the catalog: ${share}%`);
   };

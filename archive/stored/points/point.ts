@@ -327,7 +327,7 @@ class PointWriter {
    */
   async #fullScan(known: InodeSet, seq: number): Promise<InodeSet> {
     const { volume, clock, home, signal, monitor } = this.archive, recorder = this.#recorder;
-    const alive = new InodeSet(), began = clock.now();
+    const alive = new InodeSet(), began = clock.monotonic();
     using phase = monitor.begin("scanning the volume", "inode");
     for await (const batch of volume.walk("meta_seq", START, FOREVER)) {
       signal.throwIfAborted();
@@ -357,7 +357,11 @@ class PointWriter {
     for (const ino of recorder.present.without(gone)) alive.add(ino);
     for (const ino of recorder.failures.keys()) alive.add(ino);
     const inodes = phase.count;
-    await home.set("catalog.census", { at: clock.now(), tookMs: clock.now() - began, inodes });
+    await home.set("catalog.census", {
+      at: clock.now(),
+      tookMs: clock.monotonic() - began,
+      inodes,
+    });
     return alive;
   }
 

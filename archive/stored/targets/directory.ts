@@ -232,7 +232,7 @@ export class DirectoryTarget implements RemovableTarget {
   readonly #threads = new WeakMap<Liveness, KeyedSlots<string>>();
   readonly #deadlineMs: number;
   readonly #stopListening: () => void;
-  #sweptAt = 0;
+  #sweptAt = -Infinity;
 
   constructor(
     readonly name: string,
@@ -291,7 +291,7 @@ export class DirectoryTarget implements RemovableTarget {
       if (!path.startsWith(labels)) await this.#call("read", labels, Deno.stat);
       await this.#makeDirectories(`${INCOMING}/`);
     }
-    if (Math.abs(Date.now() - this.#sweptAt) >= SWEEP_MS) await this.#sweep();
+    if (performance.now() - this.#sweptAt >= SWEEP_MS) await this.#sweep();
     const name = takeIncomingName(), temporary = `${this.root}/${INCOMING}/${name}`;
     const open = () => DiskFile.open(temporary, CREATE_NEW);
     const scope = this.#incomingScope;
@@ -371,7 +371,7 @@ export class DirectoryTarget implements RemovableTarget {
 
   /** Removes the half-written files that crashes and outages have left in `.incoming`. */
   async #sweep(): Promise<void> {
-    this.#sweptAt = Date.now();
+    this.#sweptAt = performance.now();
     const incoming = `${this.root}/${INCOMING}`, folder = await this.#find(incoming, Deno.stat);
     if (folder === null) return;
     // A file server sets mtimes by its own clock. If that clock is behind ours, files that are

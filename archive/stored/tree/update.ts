@@ -56,12 +56,12 @@ class TreeUpdate {
     const { tree, archive: { volume, clock, monitor } } = this, from = tree.state.next;
     const describe = (entries: Position[]) => this.#describe(entries.map(({ ino }) => ino));
     const walk = loadedAhead(volume.walk("meta_seq", from, this.seq), describe);
-    let toldAt = clock.now();
+    let toldAt = clock.monotonic();
     for await (const [entries, described] of walk) {
       const { seq, ino } = entries.at(-1)!;
       this.#apply(described, () => tree.setState({ next: { seq, ino: ino + 1 } }));
-      if (Math.abs(clock.now() - toldAt) < PROGRESS_MS) continue;
-      toldAt = clock.now();
+      if (clock.monotonic() - toldAt < PROGRESS_MS) continue;
+      toldAt = clock.monotonic();
       monitor.log(`indexing the tree: ${Math.floor(100 * seq / (this.seq + 1))}%`);
     }
   }

@@ -39,6 +39,8 @@ export interface OpenPack extends PackedContents {
   readonly sources: CopiedFile[];
   /** The value of `OpenPacks.position` when the pack was opened. */
   readonly since: Position;
+  /** By the monotonic clock. */
+  readonly openedAt: number;
 }
 
 /** The part of an `OpenPack` that is still needed after the pack has been stored. */

@@ -132,7 +132,7 @@ export class Copier implements AsyncDisposable {
   ) {
     this.packs = new OpenPacks(agent, tell);
     this.#pacer = new Pacer(agent);
-    this.#lastAddAt = agent.clock.now();
+    this.#lastAddAt = agent.clock.monotonic();
   }
 
   /**
@@ -141,7 +141,7 @@ export class Copier implements AsyncDisposable {
   async add(files: readonly SurveyedFile[], copies: Copies, committedSeq: number): Promise<void> {
     const { clock } = this.agent, { isCalledOff } = this.interruptions, due: SurveyedFile[] = [];
     let surveyedAt = this.#lastAddAt, copied = new Map<number, SurveyedFile>(), done = 0;
-    this.#lastAddAt = clock.now();
+    this.#lastAddAt = clock.monotonic();
     const written = await filesBeingWritten(this.agent);
     for (const file of files) {
       if (!await copies.needsPacking(file)) this.#pass(file);
@@ -158,8 +158,8 @@ export class Copier implements AsyncDisposable {
     for await (const [group, contents] of groups) {
       for (const file of group) {
         if (await isCalledOff?.()) break;
-        if (clock.now() - surveyedAt >= SURVEY_MS) {
-          surveyedAt = clock.now();
+        if (clock.monotonic() - surveyedAt >= SURVEY_MS) {
+          surveyedAt = clock.monotonic();
           copied = await this.#copiedMeanwhile(due.slice(done));
         }
         const fresh = copied.get(file.info.ino);

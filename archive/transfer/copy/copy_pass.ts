@@ -245,7 +245,7 @@ async function* changedFrom(
   pressure: PassOptions["pressure"],
   wrapWalk: (walk: IndexWalk) => IndexWalk,
 ) {
-  const { volume, clock } = agent, began = clock.now();
+  const { volume, clock } = agent, began = clock.monotonic();
   for (let hasMore = true; hasMore;) {
     if (pressure?.isHigh) await askForCommits(agent);
     hasMore = false;
@@ -254,13 +254,13 @@ async function* changedFrom(
     for await (const [entries, found] of loadedAhead(walk, (entries) => survey(agent, entries))) {
       yield { entries, committedSeq, ...found };
       from = behind(entries);
-      hasMore = pressure?.isUrgent === true && Math.abs(clock.now() - began) < MOST_FOLLOWING_MS;
+      hasMore = pressure?.isUrgent === true && clock.monotonic() - began < MOST_FOLLOWING_MS;
     }
   }
 }
 
 async function copyChanged(agent: Agent, options: PassOptions, team?: CopyTeam) {
-  const { volume, monitor, clock } = agent, { pressure } = options, began = clock.now();
+  const { volume, monitor, clock } = agent, { pressure } = options, began = clock.monotonic();
   const settleMs = pressure?.isHigh ? 0 : options.settleMs;
   await using cursor = new CopyCursor(agent, await copyCursor(agent));
   // The files that were given to the copier. If the walk lists one of them again, that file is
@@ -314,15 +314,16 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: CopyTeam) 
   await copyChanging(agent, logFailure(agent));
   // Limit the time for `noteChanges` while writers wait for space. If a program on another node
   // keeps writing, that call can run for minutes, during which nothing is copied or freed.
-  const copiedAt = clock.now(), mostMs = Math.max(LEAST_LOOK_MS, LOOK_SHARE * (copiedAt - began));
+  const copiedAt = clock.monotonic(),
+    mostMs = Math.max(LEAST_LOOK_MS, LOOK_SHARE * (copiedAt - began));
   const mayCopy = () => pressure?.hasWriters === true && !packs.areAllBlocked;
   // Call `noteChanges` less often while space is short. The next pass follows at once, and copies
   // the files that `noteChanges` would queue.
   const sinceLookMs = pressure?.isHigh && !cursor.isHeld
-    ? copiedAt - (await lastLook(agent)).at
+    ? clock.now() - (await lastLook(agent)).at
     : Infinity;
   if (Math.abs(sinceLookMs) >= Math.min(MOST_FOLLOWING_MS, agent.policy.copyWithinMs / 10)) {
-    await noteChanges(agent, () => mayCopy() && Math.abs(clock.now() - copiedAt) > mostMs);
+    await noteChanges(agent, () => mayCopy() && clock.monotonic() - copiedAt > mostMs);
   }
   const times = [oldest, await oldestNote(agent)].filter((time) => time !== null);
   monitor.since.oldestUncopied = oldest = times.length > 0 ? Math.min(...times) : null;

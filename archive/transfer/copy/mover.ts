@@ -73,7 +73,7 @@ export class Mover {
     const { forecast } = await readSpaceState(agent);
     agent.progress.backlog = forecast?.backlog ?? null;
     agent.progress.noteWaits(
-      forecast?.needs !== undefined || agent.staging.lacksRoomAt(agent.clock.now()),
+      forecast?.needs !== undefined || agent.staging.lacksRoomAt(agent.clock.monotonic()),
     );
     const isHere = (name: string) => !(agent.targets.get(name) instanceof ElsewhereTarget);
     const ours = files.filter((file) =>

@@ -257,7 +257,8 @@ export class OpenPacks implements AsyncDisposable {
       roomBytes,
     );
     const writer = new PackWriter(file, head, this.agent.hashers);
-    const pack = { writer, sources: [], files: [], unfinished: new Map(), since: this.position };
+    const since = this.position, openedAt = clock.monotonic();
+    const pack = { writer, sources: [], files: [], unfinished: new Map(), since, openedAt };
     this.#open.set(key, pack);
     return pack;
   }
@@ -282,8 +283,8 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async #closeOldBut(spared: string | null): Promise<void> {
-    for (const [key, { writer }] of this.#open) {
-      const isOld = this.agent.clock.now() - writer.head.created >= MAX_OPEN_MS;
+    for (const [key, { openedAt }] of this.#open) {
+      const isOld = this.agent.clock.monotonic() - openedAt >= MAX_OPEN_MS;
       if (isOld && key !== spared) await this.#close(key);
     }
   }

@@ -15,7 +15,7 @@ export class Pacer {
 
   constructor(private readonly env: ArchiveEnv) {
     this.#bytes = env.progress.readBytes;
-    this.#at = env.clock.now();
+    this.#at = env.clock.monotonic();
   }
 
   /** Counts the bytes. Returns a promise if the caller has to wait for the rate limit. */
@@ -27,7 +27,7 @@ export class Pacer {
     monitor.done.copied.bytes += bytes;
     const total = progress.readBytes += bytes;
     if (copyRate === Infinity) return void (this.#bytes = total);
-    const now = clock.now(), passed = Math.max(0, now - this.#at);
+    const now = clock.monotonic(), passed = now - this.#at;
     const owed = 1000 * (total - this.#bytes) / copyRate;
     const debt = Math.max(this.#debtMs + owed - passed, -MAX_CREDIT_MS);
     const sleepMs = debt < LEAST_SLEEP_MS ? 0 : Math.floor(debt);

@@ -32,7 +32,7 @@ export type IsSpaceAwaited = () => boolean | Promise<boolean>;
  * keeper's own pass knows that without asking (space/pressure.ts).
  */
 export async function isSpaceAwaitedAnywhere(agent: Agent): Promise<boolean> {
-  return agent.staging.lacksRoomAt(agent.clock.now()) ||
+  return agent.staging.lacksRoomAt(agent.clock.monotonic()) ||
     freshReports(agent, await readSpaceState(agent)).length > 0 ||
     (await runningEntries(agent)).some(({ entry }) => entry.lacksRoom);
 }
@@ -70,20 +70,20 @@ export class QueueTurn {
     private readonly isLimited = true,
   ) {
     this.#readBytes = agent.progress.readBytes;
-    this.#began = agent.clock.now();
+    this.#began = agent.clock.monotonic();
   }
 
   /** Returns whether the turn is over. Call it before each file. */
   readonly check = async (): Promise<boolean> => {
     const { agent, agent: { clock, policy, progress } } = this;
-    const ms = Math.abs(clock.now() - this.#began);
+    const ms = clock.monotonic() - this.#began;
     this.isOver ||= isOutdated(agent);
     // Allow more time for reaching the first file, or a slow volume would copy none in any turn.
     const leastMs = progress.readBytes > this.#readBytes ? SHORT_TURN_MS : LEAST_TURN_MS;
     if (this.isOver || ms < leastMs) return this.isOver;
     if (this.isLimited && ms >= Math.max(policy.settleMs, LEAST_TURN_MS)) return this.isOver = true;
     // Ask only once a second, since that can cost calls to the volume, and files can be small.
-    if (Math.abs(ms - this.#askedMs) < ASK_MS) return false;
+    if (ms - this.#askedMs < ASK_MS) return false;
     this.#askedMs = ms;
     return this.isOver = await this.isSpaceAwaited();
   };
@@ -100,14 +100,14 @@ export class FileTurn {
     private readonly file: SurveyedFile,
     private readonly isSpaceAwaited: IsSpaceAwaited,
   ) {
-    this.#began = agent.clock.now();
+    this.#began = agent.clock.monotonic();
   }
 
   /** Call it before each piece. */
   async isOver(): Promise<boolean> {
-    const now = this.agent.clock.now(), since = this.#storingSince ??= now;
-    const leastMs = Math.max(SHORT_TURN_MS, Math.abs(since - this.#began));
-    return Math.abs(now - since) >= leastMs && await this.isSpaceAwaited() &&
+    const now = this.agent.clock.monotonic(), since = this.#storingSince ??= now;
+    const leastMs = Math.max(SHORT_TURN_MS, since - this.#began);
+    return now - since >= leastMs && await this.isSpaceAwaited() &&
       !await this.#freesSpace();
   }
 

@@ -42,7 +42,7 @@ export class RunWriter implements AsyncDisposable {
 
   constructor(
     private readonly staging: DirectoryHandle,
-    private readonly clock: { now(): number },
+    private readonly clock: { monotonic(): number },
   ) {}
 
   /**
@@ -51,8 +51,8 @@ export class RunWriter implements AsyncDisposable {
    */
   async write(files: readonly SmallFile[], onEnd: OnEnd): Promise<void> {
     if (this.#spareMs < 0) return await this.#handOver(files, onEnd);
-    const began = this.clock.now(), written = writeSmallFiles(this.staging, files, this.data);
-    this.#spareMs += files.length * SLOW_FILE_MS - (this.clock.now() - began);
+    const began = this.clock.monotonic(), written = writeSmallFiles(this.staging, files, this.data);
+    this.#spareMs += files.length * SLOW_FILE_MS - (this.clock.monotonic() - began);
     await onEnd(written);
   }
 

@@ -53,11 +53,11 @@ export class ListedCopies implements KnownCopies {
   ): Promise<T> {
     const { clock } = this.env, copies = await this.use((known) => this.#ranked(known, pack, only));
     return await firstReadable(copies, async (copy) => {
-      const { target, key } = copy, began = clock.now();
+      const { target, key } = copy, began = clock.monotonic();
       try {
         return await read(copy);
       } catch (e) {
-        this.#outages.note(target, e, began, clock.now());
+        this.#outages.note(target, e, began, clock.monotonic());
         // A missing copy counts as damage: it was listed, so it has been reclaimed or lost since.
         const isGone = isTargetFailure(e, "missing");
         if (!(e instanceof DamageError) && !isGone) throw e;
@@ -77,7 +77,7 @@ export class ListedCopies implements KnownCopies {
    */
   async #ranked({ packs, sources }: Inventory, pack: string, only?: readonly CopyLocation[]) {
     await packs.locate(pack);
-    const { locations, copies: recorded } = packs.get(pack), now = this.env.clock.now();
+    const { locations, copies: recorded } = packs.get(pack), now = this.env.clock.monotonic();
     if (only === undefined && locations.length === 0) {
       const which = packs.isListComplete ? "no target" : "none of the targets that were read";
       throw new DamageError(`${which} has pack ${pack}`);
@@ -95,8 +95,8 @@ export class ListedCopies implements KnownCopies {
   }
 
   async list(target: Target, pack: string): Promise<[string, string][]> {
-    const last = this.#listings.get(target), at = this.env.clock.now();
-    if (last?.pack === pack && Math.abs(at - last.at) < SHUNNED_MS) return last.found;
+    const last = this.#listings.get(target), at = this.env.clock.monotonic();
+    if (last?.pack === pack && at - last.at < SHUNNED_MS) return last.found;
     // Skip a target that `--from` leaves out, or whose label belongs to another archive.
     const isUsable = await this.use(({ sources }) =>
       Promise.resolve(sources.usable.some((source) => source.target.name === target.name))

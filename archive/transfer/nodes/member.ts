@@ -264,14 +264,14 @@ export class Member implements AsyncDisposable {
     Pick<RosterEntry, "alerts" | "waitingSince" | "lacksBytes" | "lacksRoom">
   > {
     const { clock, monitor, progress: { oldestWaiterAt: oldestWaiter } } = this.archive;
-    const isLong = oldestWaiter !== null && clock.now() - oldestWaiter >= TOLD_WAIT_MS;
+    const isLong = oldestWaiter !== null && clock.monotonic() - oldestWaiter >= TOLD_WAIT_MS;
     return {
       alerts: [...monitor.alerts.values().take(MAX_ALERTS)].map((line) =>
         line.slice(0, MAX_ALERT_CHARS)
       ),
-      waitingSince: isLong ? oldestWaiter : null,
-      lacksBytes: this.first.staging.lackAt(clock.now()),
-      lacksRoom: this.first.staging.lacksRoomAt(clock.now()),
+      waitingSince: isLong ? monitor.since.oldestWaiter : null,
+      lacksBytes: this.first.staging.lackAt(clock.monotonic()),
+      lacksRoom: this.first.staging.lacksRoomAt(clock.monotonic()),
     };
   }
 

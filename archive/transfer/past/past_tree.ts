@@ -283,8 +283,8 @@ export class PastTree implements ReadOnlyTree, Disposable {
   }
 
   #log(line: string): void {
-    const now = this.views.env.clock.now(), last = this.#lastLine;
-    if (line === last.line && Math.abs(now - last.at) < SAME_LINE_MS) return;
+    const now = this.views.env.clock.monotonic(), last = this.#lastLine;
+    if (line === last.line && now - last.at < SAME_LINE_MS) return;
     this.#lastLine = { line, at: now };
     this.views.env.monitor.log(line);
   }

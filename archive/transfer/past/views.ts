@@ -49,7 +49,7 @@ export class Views implements Disposable {
       env.monitor.log(`warning: ${(e as Error).message}: the whole catalog is read instead`);
       return views.#replayed(sources);
     });
-    [views.#view, views.#lookedAt] = [new Shared(view), env.clock.now()];
+    [views.#view, views.#lookedAt] = [new Shared(view), env.clock.monotonic()];
     return views;
   }
 
@@ -100,7 +100,7 @@ export class Views implements Disposable {
   #dueLook(): ViewRefresh | null {
     const { clock, monitor, signal } = this.env;
     const isDue = this.#damage !== null ||
-      Math.abs(clock.now() - this.#lookedAt) >= this.intervalMs;
+      clock.monotonic() - this.#lookedAt >= this.intervalMs;
     if (this.#look !== null || !isDue) return this.#look;
     return this.#begin(
       this.#renew(this.env).catch((e: unknown) => {
@@ -115,7 +115,7 @@ export class Views implements Disposable {
 
   #begin(look: Promise<void>): ViewRefresh {
     const { clock } = this.env;
-    const ended = look.finally(() => [this.#look, this.#lookedAt] = [null, clock.now()]);
+    const ended = look.finally(() => [this.#look, this.#lookedAt] = [null, clock.monotonic()]);
     const late = clock.sleep(PATIENCE_MS).catch(() => {}); // Rejects only on stopping.
     return this.#look = { ended, awaited: Promise.race([ended, late]) };
   }

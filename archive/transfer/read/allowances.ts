@@ -97,7 +97,7 @@ export class Allowances {
     const limit = rule?.stagePerDay, { clock } = this.env;
     if (limit === undefined) return () => {};
     const account = this.#accountOf(user, limit.conditions), slack = limit.bytes * SLACK;
-    if (Math.abs(clock.now() - account.exchangedAt) >= LAG_MS) await this.#exchange(account);
+    if (clock.monotonic() - account.exchangedAt >= LAG_MS) await this.#exchange(account);
     if (account.spent(clock.now()) + bytes > limit.bytes) return null;
     const hour = hourOf(clock.now());
     const settle: Settle = (fetched) => {
@@ -187,7 +187,7 @@ export class Allowances {
     if (!(result instanceof FsError)) noteOthers(accounts, result.all, writer);
     for (const [i, account] of accounts.entries()) {
       account.drift -= drifts[i];
-      account.exchangedAt = env.clock.now();
+      account.exchangedAt = env.clock.monotonic();
     }
     this.#tell(failure);
   }

@@ -32,8 +32,8 @@ export class RefusalLog {
 
   /** `what` gives the beginning of the line, such as `a/b is not staged`. */
   log({ user, message }: RefusalError, what: () => string): void {
-    const { clock, monitor } = this.env, now = clock.now();
-    if (Math.abs(now - (this.#loggedAt.get(user) ?? -Infinity)) < QUIET_MS) return;
+    const { clock, monitor } = this.env, now = clock.monotonic();
+    if (now - (this.#loggedAt.get(user) ?? -Infinity) < QUIET_MS) return;
     this.#loggedAt.set(user, now);
     monitor.log(`warning: ${what()} for user ${user}: ${message}`);
   }

@@ -45,16 +45,15 @@ async function count(agent: Agent, need: StagingNeed, others: readonly Walk[]) {
 
 /** Returns the prospect of `need`. A count that took long is reused for a while. */
 export async function outlookFor(agent: Agent, need: StagingNeed): Promise<Prospect> {
-  const { staging, clock } = agent, from = clock.now(), last = staging.lastCount;
-  const isReusable = last !== null && need.bytes <= last.bytes && from >= last.from &&
-    from < last.until;
+  const { staging, clock } = agent, from = clock.monotonic(), last = staging.lastCount;
+  const isReusable = last !== null && need.bytes <= last.bytes && from < last.until;
   const known = isReusable ? await last.supply : null;
   if (known !== null) return prospectOf(agent, need, known);
   // Share no failure. The count may end only because the job that began it was stopped.
   const counting = count(agent, need, []), supply = counting.catch(() => null);
-  const own = staging.lastCount = { supply, bytes: need.bytes, from, until: Infinity };
+  const own = staging.lastCount = { supply, bytes: need.bytes, until: Infinity };
   await supply;
-  own.until = clock.now() + restAfter(clock.now() - from, SHARE.estimate);
+  own.until = clock.monotonic() + restAfter(clock.monotonic() - from, SHARE.estimate);
   return prospectOf(agent, need, await counting);
 }
 

@@ -24,7 +24,7 @@ function raise(agent: Agent, file: SurveyedFile, total: number, why: string, or:
   // Drop the alert for another file first, because only a new alert is logged.
   if (staging.oversized?.ino !== file.info.ino) monitor.drop(SUBJECT);
   monitor.raise(SUBJECT, line);
-  staging.oversized = { ino: file.info.ino, at: clock.now() };
+  staging.oversized = { ino: file.info.ino, at: clock.monotonic() };
 }
 
 /** Reports a file that has filled the device while it was being written. */
@@ -40,7 +40,7 @@ export function alertUnstageable(agent: Agent, file: SurveyedFile, bytes: number
 /** Ends the alert once its time is over. Call it regularly. */
 export function expireOversized({ monitor, staging, clock }: Agent): void {
   const { oversized } = staging;
-  if (oversized === null || Math.abs(clock.now() - oversized.at) < OVERSIZED_ALERT_MS) return;
+  if (oversized === null || clock.monotonic() - oversized.at < OVERSIZED_ALERT_MS) return;
   monitor.drop(SUBJECT);
   staging.oversized = null;
 }

@@ -74,7 +74,7 @@ export class Pressure {
   noteRelease({ clock, progress: { releasedBytes } }: Agent, isShort: boolean): void {
     if (!isShort) this.#short = null;
     else if (this.#short?.releasedBytes !== releasedBytes) {
-      this.#short = { since: clock.now(), releasedBytes };
+      this.#short = { since: clock.monotonic(), releasedBytes };
     }
   }
 
@@ -96,7 +96,7 @@ export class Pressure {
    * runs out.
    */
   isCalm({ clock, policy }: Agent): boolean {
-    return !this.isHigh && policy.writeWaitMs > 0 && Math.abs(clock.now() - this.busyAt) > CALM_MS;
+    return !this.isHigh && policy.writeWaitMs > 0 && clock.monotonic() - this.busyAt > CALM_MS;
   }
 
   get isHigh(): boolean {
@@ -118,23 +118,23 @@ export class Pressure {
    */
   async look(agent: Agent): Promise<void> {
     const { volume, clock, progress, policy: { settleMs, release } } = agent;
-    const { total, free } = await volume.dataSpace(), at = clock.now(), used = total - free;
+    const { total, free } = await volume.dataSpace(), at = clock.monotonic(), used = total - free;
     const taken = used + progress.releasedBytes, last = this.#last ?? { at, taken };
     const memoryMs = Math.min(Math.max(settleMs, LEAST_MEMORY_MS), MOST_MEMORY_MS);
-    const remembered = this.#growth * Math.exp(-Math.abs(at - last.at) / memoryMs);
+    const remembered = this.#growth * Math.exp(-(at - last.at) / memoryMs);
     this.#growth = Math.min(Math.max(0, remembered + taken - last.taken), total);
     this.#last = { at, taken };
     this.written += Math.max(0, taken - last.taken) / total;
     if (taken > last.taken || this.hasWriters) this.busyAt = at;
-    if (Math.abs(at - (this.keptUpAt ?? at)) > KEPT_UP_MS) this.keptUpAt = null;
+    if (at - (this.keptUpAt ?? at) > KEPT_UP_MS) this.keptUpAt = null;
     const excess = used + this.#growth - release.above * total;
     const mayOverflow = excess > 0 && this.#growth > LEAST_GROWTH * total && release.above < 1;
     if (!mayOverflow || this.isShort || this.hasWriters || excess > used) {
       this.#isFilling = mayOverflow;
-    } else if (Math.abs(at - this.#counted.at) >= this.#counted.restMs) {
+    } else if (at - this.#counted.at >= this.#counted.restMs) {
       this.#isFilling = await releasableBytes(agent, excess) < excess;
       // Pause before the next count, since counting reads the queue and forces a commit.
-      this.#counted = { at, restMs: restAfter(Math.abs(clock.now() - at), SHARE.estimate) };
+      this.#counted = { at, restMs: restAfter(clock.monotonic() - at, SHARE.estimate) };
     }
   }
 }

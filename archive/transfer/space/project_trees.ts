@@ -107,8 +107,8 @@ export async function joinProject(archive: Archive, project: string) {
  */
 export const joinNewTrees = (archive: Archive): Promise<boolean> =>
   withUpdatedTree(archive, async (tree) => {
-    const { clock, monitor, home } = archive, began = clock.now();
-    const isTimeUp = () => Math.abs(clock.now() - began) > TURN_MS;
+    const { clock, monitor, home } = archive, began = clock.monotonic();
+    const isTimeUp = () => clock.monotonic() - began > TURN_MS;
     const pass = new Joining(archive, tree, isTimeUp);
     const finishesAll = async () => {
       for (let inos; (inos = tree.due("join")).length > 0;) {

@@ -45,7 +45,7 @@ export async function releasePass(
   const isOver = () => isOutdated(agent);
   const freed = await releaseOldest(agent, used - downTo * total, agent.clock.now(), isOver);
   used -= freed;
-  pressure.keptUpAt = used <= downTo * total ? agent.clock.now() : null;
+  pressure.keptUpAt = used <= downTo * total ? agent.clock.monotonic() : null;
   const room = total - used - stagingReserve(above, total);
   if (freed > 0 && room > 0) {
     pressure.freedBytes += freed;

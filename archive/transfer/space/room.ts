@@ -101,7 +101,7 @@ function claim({ staging }: Agent, ino: number | null, bytes: number): Room {
  * much space free (agent/forecaster.ts).
  */
 function noteLack({ staging, clock }: Agent, bytes: number): void {
-  if (bytes >= staging.lackAt(clock.now())) staging.lack = { bytes, at: clock.now() };
+  if (bytes >= staging.lackAt(clock.monotonic())) staging.lack = { bytes, at: clock.monotonic() };
 }
 
 /**
@@ -109,8 +109,8 @@ function noteLack({ staging, clock }: Agent, bytes: number): void {
  * the free space does not reflect what this node has yet to commit.
  */
 async function lookAgain({ staging, volume, clock }: Agent): Promise<void> {
-  if (Math.abs(clock.now() - staging.lookedAt) < FRESH_MS) return;
-  staging.lookedAt = clock.now();
+  if (clock.monotonic() - staging.lookedAt < FRESH_MS) return;
+  staging.lookedAt = clock.monotonic();
   const { free } = await volume.dataSpace();
   staging.budget = Math.min(staging.budget, free - staging.pendingBytes - staging.kept);
 }
@@ -135,9 +135,9 @@ export async function refusalBySize(agent: Agent, ino: number | null, bytes: num
  * released at present, returns the most bytes that would have fitted.
  */
 async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<number | null> {
-  const { staging, clock } = agent, { refusal } = staging, from = clock.now();
+  const { staging, clock } = agent, { refusal } = staging, from = clock.monotonic();
   const fitted = isHeld ? refusal.mostHeld : refusal.most;
-  if (bytes > fitted && from >= refusal.from && from < refusal.until) return fitted;
+  if (bytes > fitted && from < refusal.until) return fitted;
   let { total, free } = await freeSpace(agent);
   const wanted = writersRoom(agent.policy.release.above, total), lack = bytes + wanted - free;
   const available = lack <= 0 ? free : free + await releasableBytes(agent, lack + spareOf(total));
@@ -152,8 +152,8 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<n
   if (bytes > fitting) {
     // Cache the refusal for a while, because finding that a file does not fit reads the whole
     // queue.
-    const until = clock.now() + restAfter(clock.now() - from, SHARE.estimate);
-    if (staging.all.size === 0) staging.refusal = { most, mostHeld, from, until };
+    const until = clock.monotonic() + restAfter(clock.monotonic() - from, SHARE.estimate);
+    if (staging.all.size === 0) staging.refusal = { most, mostHeld, until };
     return fitting;
   }
   if (bytes + kept > free) {
@@ -164,7 +164,7 @@ async function makeRoom(agent: Agent, bytes: number, isHeld: boolean): Promise<n
   // of it meanwhile.
   staging.kept = Math.min(kept, Math.max(free - bytes, free / 2));
   staging.budget = free - staging.kept;
-  staging.lookedAt = clock.now();
+  staging.lookedAt = clock.monotonic();
   return bytes <= staging.budget ? null : staging.budget;
 }
 
@@ -200,7 +200,7 @@ async function refuse(
   // Record the shortage even though the caller may fall back to a smaller part of the file.
   // Otherwise writers would never leave enough space for a larger part.
   if (prospect.kind === "coming") {
-    agent.staging.refusedAt = agent.clock.now();
+    agent.staging.refusedAt = agent.clock.monotonic();
     // Stop the writers only if they are so fast that they take whatever is freed.
     if (freshReports(agent, state).length > 0) noteLack(agent, bytes);
   }

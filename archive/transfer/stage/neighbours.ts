@@ -115,9 +115,9 @@ export class Neighbours {
 
   /** Notes that `user` waits for a file, and returns the scan that this wait belongs to. */
   async scanAt(user: number, file: TreeOrderEntry): Promise<NeighbourScan> {
-    const now = this.clock.now();
+    const now = this.clock.monotonic();
     const all = this.#scans.filter(({ at, stragglers }) =>
-      Math.abs(now - at) <= IDLE_MS && stragglers < MAX_STRAGGLERS
+      now - at <= IDLE_MS && stragglers < MAX_STRAGGLERS
     );
     const own = all.filter((scan) => scan.user === user);
     const beside = own.find(({ last }) => last.parent === file.parent);

@@ -21,7 +21,7 @@ export class StageProgress {
       const source = this.#source = { target, key, isRead: false as boolean };
       return scheduleRead(target, key, span, () => {
         source.isRead = true;
-        this.#readingSince ??= this.clock.now();
+        this.#readingSince ??= this.clock.monotonic();
         return read();
       });
     };
@@ -41,7 +41,7 @@ export class StageProgress {
   /** The remaining time at the rate so far, or null before any data has arrived. */
   get msLeft(): number | null {
     if (this.#readingSince === null || this.fetched === 0) return null;
-    const ms = this.clock.now() - this.#readingSince;
+    const ms = this.clock.monotonic() - this.#readingSince;
     return Math.max(0, Math.round(ms * (this.bytes - this.fetched) / this.fetched));
   }
 }

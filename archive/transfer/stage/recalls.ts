@@ -187,14 +187,14 @@ class Sweeps {
     signal.throwIfAborted();
     await this.tapes.load(barcode);
     await this.#gather(() => this.#arrivals);
-    const began = clock.now(), linger = waiters.length > 0 ? LINGER_POLLS : 0;
+    const began = clock.monotonic(), linger = waiters.length > 0 ? LINGER_POLLS : 0;
     const isAwaited = (other: Backlog) =>
       other.waiters.length > 0 && (other === backlog || !other.isSwept);
     const isOthersTurn = (other: Backlog) =>
       !other.isSwept && this.#lastSweepFor(other.waiters) < nr;
     for (let position: Position = { file: 0, at: 0 }, pollsLeft = linger;;) {
       signal.throwIfAborted();
-      const hurries = Math.abs(clock.now() - began) >= PATIENCE_MS &&
+      const hurries = clock.monotonic() - began >= PATIENCE_MS &&
         this.#backlogs.values().some(isAwaited);
       if (hurries && this.#backlogs.values().some(isOthersTurn)) return;
       const next = takeNext(hurries ? [waiters] : [waiters, requests], position);

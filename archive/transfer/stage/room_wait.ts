@@ -51,9 +51,9 @@ export class RoomWait {
       ? await this.#lastResort(agent, failure.need)
       : failure.prospect;
     const hasProgress = prospect.kind === "coming" && await this.#isCopying(agent);
-    const now = clock.now();
+    const now = clock.monotonic();
     if (hasProgress) this.#stall.reset();
-    else this.#stall.add(Math.abs(now - this.lookedAt), prospect.kind === "outage");
+    else this.#stall.add(now - this.lookedAt, prospect.kind === "outage");
     this.lookedAt = now;
     const leftMs = Math.min(
       writeWaitMs - this.#stall.ms,
@@ -83,7 +83,7 @@ export class RoomWait {
     if (this.#hopeless === null || prospect.most > this.#hopeless.most) {
       this.#hopeless = { most: prospect.most, since: now };
     }
-    return CONFIRM_MS - Math.abs(now - this.#hopeless.since);
+    return CONFIRM_MS - (now - this.#hopeless.since);
   }
 
   /**

@@ -64,7 +64,7 @@ export class TreeOrder {
     order: EntryOrder,
   ): AsyncGenerator<TreeOrderEntry> {
     for (const next of await this.#behind(ino, parent, order)) {
-      if (next > 0) yield { ino: next, parent };
+      if (next > 0) yield { ino: Math.abs(next), parent };
     }
   }
 
@@ -85,7 +85,7 @@ export class TreeOrder {
           open.pop();
           continue;
         }
-        yield { ino: Math.abs(next), parent };
+        yield { ino: next, parent };
         if (next > 0 || open.length === MAX_DEPTH) continue;
         open.push({ parent: -next, rest: (await this.#listingOf(-next))[order].values() });
       }
@@ -98,8 +98,10 @@ export class TreeOrder {
   }
 
   async #listingOf(dir: number): Promise<Listing> {
-    const listings = this.#listings, known = listings.get(dir), now = this.archive.clock.now();
-    const listing = known && Math.abs(now - known.at) < LISTING_MS ? known : await this.#list(dir);
+    const listings = this.#listings,
+      known = listings.get(dir),
+      now = this.archive.clock.monotonic();
+    const listing = known && now - known.at < LISTING_MS ? known : await this.#list(dir);
     listings.delete(dir);
     listings.set(dir, listing);
     if (listings.size > MAX_LISTINGS) listings.delete(listings.keys().next().value!);
@@ -119,6 +121,6 @@ export class TreeOrder {
     const [asListed, byName] = [entries, entries.toSorted((a, b) => a.name < b.name ? -1 : 1)]
       .map((all) => all.map(({ ino, isDirectory }) => isDirectory ? -ino : ino));
     const filesFirst = [...byName.filter((ino) => ino > 0), ...byName.filter((ino) => ino < 0)];
-    return { at: clock.now(), asListed, byName, filesFirst };
+    return { at: clock.monotonic(), asListed, byName, filesFirst };
   }
 }

@@ -152,7 +152,7 @@ export class WaiterService {
     const { clock, monitor, progress } = this.agent, waits = this.#waits;
     // If listing the waiters fails, raise an alert instead of throwing. After a throw, `run` would
     // serve no waiter until all recalls from tape have ended.
-    const waiters = await this.waiters.waiters().catch(rethrowIfFatal), now = clock.now();
+    const waiters = await this.waiters.waiters().catch(rethrowIfFatal), now = clock.monotonic();
     if (waiters instanceof FsError) {
       return monitor.raise("listing waiters", `listing waiters: ${waiters.message}`);
     }
@@ -165,7 +165,11 @@ export class WaiterService {
     for (const [recall, waiter] of waits.deserted(now)) {
       this.#spawn(this.#endIfVain(recall, waiter));
     }
-    monitor.since.oldestWaiter = progress.oldestWaiterAt = waits.since;
+    const { since } = waits;
+    if (since !== progress.oldestWaiterAt) {
+      monitor.since.oldestWaiter = since === null ? null : clock.now() - (now - since);
+    }
+    progress.oldestWaiterAt = since;
     progress.newestWaiterAt = waits.newestSince;
     if (waits.isIdle) monitor.clear("staging");
     expireOversized(this.agent);
@@ -213,7 +217,7 @@ export class WaiterService {
       monitor.raise("staging", `cannot stage inode ${ino}: ${wait.obstacle.message}`);
     } finally {
       this.#waits.forget(recall);
-      this.#waits.pause(wait, offset, isDone, clock.now());
+      this.#waits.pause(wait, offset, isDone, clock.monotonic());
     }
   }
 
@@ -436,8 +440,8 @@ export class WaiterService {
    * record only changes which copy is tried first.
    */
   async #recentCopies(agent: Agent): Promise<Copies> {
-    const { clock, policy } = agent, now = clock.now();
-    if (this.#recent?.policy !== policy || Math.abs(now - this.#recent.at) > RECORDS_MS) {
+    const { clock, policy } = agent, now = clock.monotonic();
+    if (this.#recent?.policy !== policy || now - this.#recent.at > RECORDS_MS) {
       this.#recent = { copies: await Copies.of(agent), at: now, policy };
     }
     return this.#recent.copies;

@@ -202,9 +202,7 @@ export class Waits {
   }
 
   isDue({ waiter, nextTry, isBeingJudged }: Wait, now: number): boolean {
-    if (isBeingJudged) return false;
-    // The second condition detects a clock that was set back.
-    return (nextTry <= now || nextTry > now + MAX_PAUSE_MS) && !this.recallFor(waiter);
+    return !isBeingJudged && nextTry <= now && !this.recallFor(waiter);
   }
 
   /**
@@ -214,7 +212,7 @@ export class Waits {
   deserted(now: number): [ActiveRecall, Waiter][] {
     const found: [ActiveRecall, Waiter][] = [];
     for (const recall of this.#recalls.values().flatMap((all) => all)) {
-      if (recall.last === null || Math.abs(now - recall.last.at) < DESERTED_AFTER_MS) continue;
+      if (recall.last === null || now - recall.last.at < DESERTED_AFTER_MS) continue;
       found.push([recall, recall.last.waiter]);
       recall.last = null;
     }

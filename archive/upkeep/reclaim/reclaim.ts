@@ -134,7 +134,7 @@ export async function reclaim(
   const agent = agentOf(archive);
   using live = new LiveSet(archive), inventory = new PackInventory(agent);
   const pass = new ReclaimPass(agent, inventory, live, options), { clock, home } = archive;
-  const { dryRun = false, audits = false } = options, at = clock.now();
+  const { dryRun = false, audits = false } = options, at = clock.now(), began = clock.monotonic();
   await pass.requireReady();
   const shortened = options.shortensKeep ? null : await shortenedKeep(archive);
   if (shortened !== null) throw new FsError(EINVAL, shortened);
@@ -151,7 +151,7 @@ export async function reclaim(
   announce(plan.told);
   const done = dryRun ? null : await pass.perform(plan), problems = pass.problems();
   if (!dryRun) {
-    await home.set("reclaim.audit", { at, tookMs: Math.max(0, clock.now() - at), problems });
+    await home.set("reclaim.audit", { at, tookMs: clock.monotonic() - began, problems });
     if (await home.get("reclaim.failed") !== null) await home.set("reclaim.failed", null);
   }
   pass.tellRest();

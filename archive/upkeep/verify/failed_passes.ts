@@ -18,20 +18,19 @@ export async function unlessJustFailed<T>(
   key: "reclaim.failed" | "verify.failed",
   pass: () => Promise<T>,
 ): Promise<T> {
-  const last = await home.get(key), began = clock.now();
+  const last = await home.get(key), began = clock.monotonic();
   if (last !== null) {
-    // Cap the pause, because a clock jump can inflate the measured duration.
     const pauseMs = Math.min(restAfter(last.tookMs, audit.share), audit.everyMs);
-    if (Math.abs(began - last.at) < pauseMs) throw new FsError(last.errno, last.message);
+    if (Math.abs(clock.now() - last.at) < pauseMs) throw new FsError(last.errno, last.message);
   }
   try {
     const result = await pass();
     if (last !== null) await home.set(key, null);
     return result;
   } catch (e) {
-    const { errno, message } = rethrowIfFatal(e), at = clock.now();
+    const { errno, message } = rethrowIfFatal(e), tookMs = clock.monotonic() - began;
     // If recording the failure fails too, still report the pass's own error.
-    await home.set(key, { at, tookMs: at - began, errno, message }).catch(rethrowIfFatal);
+    await home.set(key, { at: clock.now(), tookMs, errno, message }).catch(rethrowIfFatal);
     throw e;
   }
 }

@@ -90,9 +90,10 @@ class Follower {
     const last = await home.get("tally.audit");
     if (last === null) return await home.set("tally.audit", { next: 0, at, tookMs: 0 });
     if (Math.abs(at - last.at) < Math.max(everyMs / FOLDERS.length, last.tookMs / share)) return;
+    const began = clock.monotonic();
     await this.#recount([FOLDERS[last.next]]);
-    // Cap the duration, because the clock can jump.
-    const tookMs = Math.min(clock.now() - at, everyMs * share);
+    // Cap the duration, so that the pause after it is never longer than `audit.every`.
+    const tookMs = Math.min(clock.monotonic() - began, everyMs * share);
     await home.set("tally.audit", { next: (last.next + 1) % FOLDERS.length, at, tookMs });
   }
 

@@ -147,11 +147,11 @@ export async function verifyDue(
     [oldest, newest].some((at) => isDue(agent, { state, at }, now));
   const oldest = ({ groups }: Medium) => Math.min(...groups.map((group) => group.oldest));
   // Reading all due packs can take years, so run the other checks (`lookAround`) hourly in between.
-  let lookedAt = now;
+  let lookedAt = clock.monotonic();
   const betweenPacks = async () => {
     await term?.require();
-    if (!isOlder(lookedAt, LOOK_AROUND_MS, clock.now())) return;
-    lookedAt = clock.now();
+    if (clock.monotonic() - lookedAt < LOOK_AROUND_MS) return;
+    lookedAt = clock.monotonic();
     await look();
   };
   for (const medium of media.sort((a, b) => oldest(a) - oldest(b))) {

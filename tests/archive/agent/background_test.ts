@@ -11,9 +11,9 @@ function begin() {
   site.leastSleepMs = 0;
   /** Virtual milliseconds, with a reader who came just now and is followed by `next` after 40. */
   async function heldMs(work: () => Promise<unknown>, next?: () => number | null) {
-    const began = progress.newestWaiterAt = site.now;
+    const began = progress.newestWaiterAt = site.monotonic;
     const reader = next && site.sleep(40).then(() => progress.newestWaiterAt = next());
-    const ms = await work().then(() => site.now - began);
+    const ms = await work().then(() => site.monotonic - began);
     await reader;
     return ms;
   }
@@ -24,7 +24,7 @@ Deno.test("a batch waits until a reader is served, and not for the next one", as
   const { site, volume, clock, heldMs } = begin();
   for (const work of [() => volume.describe(MANY), () => clock.sleep(0)]) {
     assert.equal(await heldMs(work, () => null), 40);
-    assert.equal(await heldMs(work, () => site.now), 40);
+    assert.equal(await heldMs(work, () => site.monotonic), 40);
   }
 });
 

@@ -45,8 +45,8 @@ function appendTest(
       rig,
       table,
       async append(mostMs = 5 * WAIT_MS) {
-        const began = rig.now, isOver = () => rig.now - began > mostMs;
-        return { errno: await waitToChange(rig, table, { isOver }), ms: rig.now - began };
+        const began = rig.monotonic, isOver = () => rig.monotonic - began > mostMs;
+        return { errno: await waitToChange(rig, table, { isOver }), ms: rig.monotonic - began };
       },
     }), async (rig) => {
     table = rig.file("table", bytes);
@@ -94,6 +94,15 @@ for (const [others, start] of Object.entries(BESIDE)) {
     t.rig.sleep(WAIT_MS / 4).then(() => t.crowd.node.open.delete(ino));
     assert.equal((await t.append()).errno, 0);
     t.table.reads();
+  });
+}
+
+for (const hours of [2, -2]) {
+  appendTest(`a clock that steps by ${hours} hours does not move the end of a wait`, async (t) => {
+    t.crowd.node.open.add(t.rig.file("open", HALF).ino);
+    await t.rig.sleep(15_000);
+    t.rig.sleep(WAIT_MS / 4).then(() => t.rig.stepClock(hours * 3_600_000));
+    assertEnds(await t.append(), ENOSPC, WAIT_MS);
   });
 }
 

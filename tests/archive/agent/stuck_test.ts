@@ -158,7 +158,11 @@ Deno.test("a path of over a mebibyte spoils no pack, and holds up no reader", as
   let steps = 0;
   const archive = await rig.archive();
   rig.step = () => void steps++;
-  const clock = { now: () => rig.now, sleep: () => Promise.reject(new Error("one look")) };
+  const clock = {
+    now: () => rig.now,
+    monotonic: () => rig.monotonic,
+    sleep: () => Promise.reject(new Error("one look")),
+  };
   await assert.rejects(new Stager(agentOf({ ...archive, clock })).serveWaiters(), /one look/);
   assert.deepEqual(disk.read(deep), Uint8Array.of(7));
   assert.ok(steps < 200, `${steps}`);

@@ -32,7 +32,9 @@ export const rule = (prefix: string, copies: string[], release = true): Rule => 
 export const KILLED = new Error("killed");
 
 export class Site {
-  now = 1_800_000_000_000;
+  #now = 1_800_000_000_000;
+  /** Far from `now`, so that a test notices if the two clocks are mixed up. */
+  monotonic = 1_000_000_000_000;
   readonly random: SeededRandom;
   readonly places: Record<string, ModelPlace>;
   readonly log: string[] = [];
@@ -117,6 +119,7 @@ export class Site {
       hashers: this.hashers,
       clock: {
         now: () => this.now,
+        monotonic: () => this.monotonic,
         sleep: (ms) => this.sleep(ms).then(() => signal.throwIfAborted()),
       },
       zone: UTC,
@@ -126,6 +129,22 @@ export class Site {
       signal,
     };
     return { ...env, kill: () => stop.abort(KILLED) };
+  }
+
+  /** The wall clock. Raising it lets time pass, and lowering it is a step of the clock. */
+  get now(): number {
+    return this.#now;
+  }
+
+  set now(time: number) {
+    this.monotonic += Math.max(0, time - this.#now);
+    this.#now = time;
+  }
+
+  /** Sets the wall clock forward or back, while no time passes. */
+  stepClock(ms: number): void {
+    this.#now += ms;
+    for (const sleeper of this.#sleepers) sleeper.at += ms;
   }
 
   /** Time passes when nothing else can go on. */

@@ -21,7 +21,7 @@ import { HOUR, MINUTE, TapeSite } from "../stored/targets/tape/site.ts";
 
 const WORDS = new URL("../../cli/archive.sh", import.meta.url).pathname;
 const ENV = {
-  clock: { now: Date.now, sleep: () => Promise.resolve() },
+  clock: { now: Date.now, monotonic: Date.now, sleep: () => Promise.resolve() },
   monitor: new Monitor(() => {}),
 };
 const LIMITS = { deadlineMs: 1000, pausesMs: [0, 0, 0] };

@@ -73,7 +73,7 @@ export class Thaws {
     if (status.state === "thawing" || status.state === "thawed") return;
     await (poll.order ??= this.#sendCharged(key, status).then(() => {
       status.state = "thawing";
-      poll.since = this.connection.clock.now();
+      poll.since = this.connection.clock.monotonic();
     }));
   }
 
@@ -93,10 +93,10 @@ export class Thaws {
 
   /** Returns the key's last poll, or starts a new poll if the polling interval has passed. */
   #poll(key: string): ThawPoll {
-    const polls = this.#polls, now = this.connection.clock.now(), last = polls.get(key);
+    const polls = this.#polls, now = this.connection.clock.monotonic(), last = polls.get(key);
     const since = last?.since ?? now;
     const pause = pollAfter(POLL.thaw, now - since);
-    if (last !== undefined && Math.abs(now - last.at) < pause) return last;
+    if (last !== undefined && now - last.at < pause) return last;
     const poll = { since, at: now, status: this.#ask(key) };
     polls.delete(key);
     polls.set(key, poll);
@@ -140,7 +140,7 @@ export class Thaws {
   }
 
   #charge(key: string, bytes: number): void {
-    const { clock, settings: { thaw_per_day: limit } } = this.connection, now = clock.now();
+    const { clock, settings: { thaw_per_day: limit } } = this.connection, now = clock.monotonic();
     if (limit === undefined) return;
     let spent = 0;
     for (const [other, charge] of this.#charges) {

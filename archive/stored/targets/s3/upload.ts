@@ -244,9 +244,9 @@ export class Upload {
         ? buffers.take()
         : null;
     const send = async (i: number, body: Uint8Array) => {
-      const began = clock.now();
+      const began = clock.monotonic();
       etags[i] = await this.#sendPart(upload, i + 1, body);
-      window.sent(clock.now() - began);
+      window.sent(clock.monotonic() - began);
     };
     for (let i = 0; i * PART_BYTES < source.size && failures.length === 0;) {
       const buffer = freeBuffer();

@@ -14,7 +14,7 @@ import { DamageError, TargetError } from "../../../base/errors.ts";
 import { inFlight } from "../../../base/in_flight.ts";
 import type { ByteSource, CheckObject, StoreBatch } from "../../../base/target.ts";
 import { NoSpareDrive } from "./drives.ts";
-import { ageOf, TapeError } from "./hardware.ts";
+import { msSince, TapeError } from "./hardware.ts";
 import type { CartridgeSet } from "./cartridge_set.ts";
 import { NoCartridge, type Writer } from "./writer.ts";
 
@@ -65,7 +65,8 @@ export class TapeBatch implements StoreBatch {
   }
 
   get isDue(): boolean {
-    return this.#begunAt !== null && ageOf(this.cartridgeSet.env.clock, this.#begunAt) >= BATCH_MS;
+    return this.#begunAt !== null &&
+      msSince(this.cartridgeSet.env.clock, this.#begunAt) >= BATCH_MS;
   }
 
   async add(key: string, source: ByteSource, check: CheckObject): Promise<void> {
@@ -134,10 +135,10 @@ export class TapeBatch implements StoreBatch {
   #written(barcode: string, key: string, check: CheckObject): void {
     const { clock } = this.cartridgeSet.env;
     this.#unchecked.set(barcode, (this.#unchecked.get(barcode) ?? new Map()).set(key, check));
-    this.#begunAt ??= clock.now();
+    this.#begunAt ??= clock.monotonic();
     if (this.#waiting.length === 0) this.#backlogSince = null;
-    else if (ageOf(clock, this.#backlogSince ??= clock.now()) >= BACKLOG_MS) {
-      this.#backlogSince = clock.now();
+    else if (msSince(clock, this.#backlogSince ??= clock.monotonic()) >= BACKLOG_MS) {
+      this.#backlogSince = clock.monotonic();
       this.#newLanes = Math.max(1, this.#newLanes);
     }
   }

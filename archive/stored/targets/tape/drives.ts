@@ -14,9 +14,9 @@
 
 import type { DriveState, Tapes } from "../../../base/media.ts";
 import {
-  ageOf,
   DeviceError,
   isGone,
+  msSince,
   POLL_MS,
   type TapeEnv,
   TapeError,
@@ -183,7 +183,7 @@ export class Drives implements Disposable {
 
   #stateOf({ lock, turn, mounted, isBusy, usedAt }: DriveHandle): DriveState["state"] {
     if (lock === null) return "unused";
-    if (turn === null || (!isBusy && ageOf(this.env.clock, usedAt) >= LINGER_MS)) return "idle";
+    if (turn === null || (!isBusy && msSince(this.env.clock, usedAt) >= LINGER_MS)) return "idle";
     if (mounted?.barcode !== turn.barcode) return "loading";
     return turn.purpose === "read" ? "reading" : "writing";
   }
@@ -203,7 +203,7 @@ export class Drives implements Disposable {
       return {
         tape,
         drive: handle.nr,
-        idleMs: ageOf(this.env.clock, handle.usedAt),
+        idleMs: msSince(this.env.clock, handle.usedAt),
         close: () => this.#endTurn(handle),
         unload: () => this.#unload(handle),
         checkAlerts: () => this.#checkAlerts(handle),
@@ -265,7 +265,7 @@ export class Drives implements Disposable {
   }
 
   async #enqueue(request: DriveRequest, at: number | null): Promise<DriveHandle> {
-    const tellAt = this.env.clock.now() + MINUTE_MS;
+    const tellAt = this.env.clock.monotonic() + MINUTE_MS;
     const queued = { request, at, granted: Promise.withResolvers<DriveHandle>(), tellAt };
     if (request.continues) this.#waiting.unshift(queued);
     else this.#waiting.push(queued);
@@ -289,7 +289,7 @@ export class Drives implements Disposable {
       const tape = await this.loader.mount(handle.nr, barcode, isToBeLabelled);
       handle.mounted = tape && { barcode, tape };
       // Start the turn's clock after the load, so that a slow load does not use up the turn.
-      if (mounted?.barcode !== barcode) turn!.since = this.env.clock.now();
+      if (mounted?.barcode !== barcode) turn!.since = this.env.clock.monotonic();
       await this.#checkAlerts(handle, isLoad);
       return tape;
     } finally {
@@ -300,7 +300,7 @@ export class Drives implements Disposable {
   #giveBack(handle: DriveHandle): void {
     if (handle.hasStandInLock) handle.lock = unlock(handle.lock);
     handle.isBusy = false;
-    handle.usedAt = this.env.clock.now();
+    handle.usedAt = this.env.clock.monotonic();
     this.#dispatch();
   }
 
@@ -367,7 +367,7 @@ export class Drives implements Disposable {
       if (handles.every(({ lock }) => lock === null)) this.#tellOfWaiting(queued);
       return false;
     }
-    const since = this.env.clock.now(), { barcode } = request;
+    const since = this.env.clock.monotonic(), { barcode } = request;
     if (!joins) handle.turn = { barcode, purpose, since, lengthMs: TURN_MS };
     if (request.purpose === "recall") handle.turn!.lengthMs = RECALL_TURN_MS;
     handle.isBusy = true;
@@ -377,7 +377,7 @@ export class Drives implements Disposable {
 
   #tellOfWaiting(queued: QueuedDriveRequest): void {
     const { clock, monitor, name } = this.env;
-    if (clock.now() < (queued.tellAt ?? Infinity)) return;
+    if (clock.monotonic() < (queued.tellAt ?? Infinity)) return;
     queued.tellAt = null;
     monitor.log(`target ${name}: ${queued.request.barcode} waits for a drive that has other work`);
   }
@@ -393,11 +393,11 @@ export class Drives implements Disposable {
 
   #isSpare({ nr, turn, usedAt }: DriveHandle): boolean {
     return !this.aside.isDriveAside(nr) &&
-      (turn === null || ageOf(this.env.clock, usedAt) >= LINGER_MS);
+      (turn === null || msSince(this.env.clock, usedAt) >= LINGER_MS);
   }
 
   #hasHadItsTime({ turn }: DriveHandle): boolean {
-    return turn === null || ageOf(this.env.clock, turn.since) >= turn.lengthMs;
+    return turn === null || msSince(this.env.clock, turn.since) >= turn.lengthMs;
   }
 
   /**
@@ -406,7 +406,7 @@ export class Drives implements Disposable {
    * about to ask for the drive again, to read back what it wrote.
    */
   #isFree(handle: DriveHandle): boolean {
-    const idleMs = ageOf(this.env.clock, handle.usedAt);
+    const idleMs = msSince(this.env.clock, handle.usedAt);
     if (handle.turn === null || idleMs >= LINGER_MS) return true;
     return this.#hasHadItsTime(handle) && (idleMs >= POLL_MS || handle.turn.purpose !== "write");
   }
@@ -447,7 +447,7 @@ export class Drives implements Disposable {
   }
 
   #isToBeReleased(handle: DriveHandle): boolean {
-    return this.#end !== null || ageOf(this.env.clock, handle.usedAt) >= KEEP_MS ||
+    return this.#end !== null || msSince(this.env.clock, handle.usedAt) >= KEEP_MS ||
       (this.#isFree(handle) && this.#isWantedElsewhere(handle));
   }
 

@@ -222,10 +222,10 @@ export const isCleaningCartridge = (barcode: string): boolean => barcode.startsW
 
 export const POLL_MS = 250;
 
-/**
- * Returns the time that has passed since `time`. It is never negative, even if the clock was set
- * back.
- */
+/** Returns the time that has passed since a reading of the monotonic clock. */
+export const msSince = (clock: WallClock, time: number): number => clock.monotonic() - time;
+
+/** Returns the age of a stored time. It is never negative, even if the clock was set back. */
 export const ageOf = (clock: WallClock, time: number): number => Math.abs(clock.now() - time);
 
 /**

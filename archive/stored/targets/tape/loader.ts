@@ -8,13 +8,13 @@ import { isSameBarcode, isUnexamined, matching, Untagged } from "./barcodes.ts";
 import { type DriveNumber, numberDrives } from "./drive_numbers.ts";
 import {
   AbsentCartridge,
-  ageOf,
   type Changer,
   command,
   DeviceError,
   type Element,
   isCleaningCartridge,
   isGone,
+  msSince,
   type OpenDrive,
   type TapeEnv,
   TapeError,
@@ -135,8 +135,8 @@ export class Library implements Loader {
    */
   status(): Promise<Element[]> {
     const { clock } = this.env;
-    if (this.#status === null || ageOf(clock, this.#status.at) > STATUS_MS) {
-      const status = this.#status = { at: clock.now(), elements: this.#current() };
+    if (this.#status === null || msSince(clock, this.#status.at) > STATUS_MS) {
+      const status = this.#status = { at: clock.monotonic(), elements: this.#current() };
       // Do not cache a failure. The current callers get the error, and later callers ask the
       // library again.
       status.elements.catch(() => this.#status === status && (this.#status = null));
@@ -480,7 +480,7 @@ export class Operator implements Loader {
     const { host, clock, monitor, name } = this.env, drive = host.drives[nr];
     const request = `insert cartridge ${barcode} into ${drive.path}`;
     const subject = `operator of ${name}`, gaveUp = this.#unanswered.get(barcode);
-    const isStanding = gaveUp !== undefined && ageOf(clock, gaveUp) < STANDING_MS;
+    const isStanding = gaveUp !== undefined && msSince(clock, gaveUp) < STANDING_MS;
     for (let waited = 0; waited < OPERATOR_MS; waited += OPERATOR_POLL_MS) {
       const open = await openWhenReady(this.env, nr);
       const tape = open && await Tape.open(open, this.env.hashers).catch(async (e: unknown) => {
@@ -504,7 +504,7 @@ export class Operator implements Loader {
       monitor.raise(subject, `target ${name}: ${request}`);
       await clock.sleep(OPERATOR_POLL_MS);
     }
-    this.#unanswered.set(barcode, clock.now());
+    this.#unanswered.set(barcode, clock.monotonic());
     throw new TapeError(request);
   }
 }

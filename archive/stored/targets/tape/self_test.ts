@@ -113,9 +113,9 @@ class DriveTest implements Disposable {
   }
 
   async #timed(work: () => Promise<unknown>): Promise<number> {
-    const { clock } = this.cartridgeSet.env, began = clock.now();
+    const { clock } = this.cartridgeSet.env, began = clock.monotonic();
     await work();
-    return clock.now() - began;
+    return clock.monotonic() - began;
   }
 
   async #identify(): Promise<string> {

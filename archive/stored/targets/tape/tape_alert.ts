@@ -6,7 +6,7 @@
  */
 
 import { DAY_MS } from "../../../base/policy/units.ts";
-import { ageOf, type OpenDrive, type TapeEnv, TapeError } from "./hardware.ts";
+import { msSince, type OpenDrive, type TapeEnv, TapeError } from "./hardware.ts";
 import type { Loader } from "./loader.ts";
 
 type TapeAlertScope = "cartridge" | "drive" | "cleaning" | "log";
@@ -114,7 +114,7 @@ export class TapeAlerts {
   async cleanIfDue(nr: number, close: () => Promise<void>): Promise<void> {
     const { host, clock, monitor, name } = this.env, { path } = host.drives[nr];
     const isWithin = (times: Map<number, number>, ms: number) =>
-      times.has(nr) && ageOf(clock, times.get(nr)!) < ms;
+      times.has(nr) && msSince(clock, times.get(nr)!) < ms;
     const dirt = this.#dirty.get(nr);
     if (dirt === undefined || isWithin(this.#triedAt, RETRY_MS)) return;
     try {
@@ -124,12 +124,12 @@ export class TapeAlerts {
       const cleaner = await this.loader.cleaner();
       await close();
       await this.loader.clean(nr, cleaner);
-      this.#cleanedAt.set(nr, clock.now());
+      this.#cleanedAt.set(nr, clock.monotonic());
       this.#dirty.delete(nr);
       monitor.log(`target ${name}: cleaned ${path} with ${cleaner}`);
     } catch (e) {
       if (!(e instanceof TapeError)) throw e;
-      this.#triedAt.set(nr, clock.now());
+      this.#triedAt.set(nr, clock.monotonic());
       monitor.raise(`cleaning ${path}`, `target ${name}: ${path}: ${dirt}: ${e.message}`);
     }
   }

@@ -25,7 +25,7 @@ import type {
 import { TapeBatch } from "./batch.ts";
 import { drain } from "./drain.ts";
 import type { DriveRequest } from "./drives.ts";
-import { ageOf, command, type TapeEnv, TapeError } from "./hardware.ts";
+import { ageOf, command, msSince, type TapeEnv, TapeError } from "./hardware.ts";
 import type { Tapes } from "../../../base/media.ts";
 import { isPackKey, type PackOnTape, PAGE_ROWS } from "./records.ts";
 import { SecondDrive } from "./second_drive.ts";
@@ -355,7 +355,7 @@ export class TapeTarget implements RemovableTarget, Tapes {
 
   tend(now: boolean, isAwaited = false): Promise<FsError | null> {
     const { cartridgeSet, env: { clock } } = this, failedAt = this.#saveFailedAt;
-    if (!now && failedAt !== null && ageOf(clock, failedAt) < SAVE_PAUSE_MS) {
+    if (!now && failedAt !== null && msSince(clock, failedAt) < SAVE_PAUSE_MS) {
       return Promise.resolve(null);
     }
     return this.#saving(() => {
@@ -382,7 +382,7 @@ export class TapeTarget implements RemovableTarget, Tapes {
       return null;
     } catch (e) {
       if (!(e instanceof TapeError)) throw e;
-      this.#saveFailedAt = clock.now();
+      this.#saveFailedAt = clock.monotonic();
       const text = `the catalog is not on tape yet: target ${name}: ${e.message}`;
       monitor.raise(subject, text);
       return new FsError(EIO, text);

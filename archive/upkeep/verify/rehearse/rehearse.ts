@@ -100,7 +100,8 @@ export async function rehearse(
   name: string,
   request: RehearsalRequest,
 ): Promise<RehearsalStatus> {
-  const began = archive.clock.now(), earlier = (await lastRehearsal(archive, name))?.failures ?? [];
+  const at = archive.clock.now(), began = archive.clock.monotonic();
+  const earlier = (await lastRehearsal(archive, name))?.failures ?? [];
   const trial = new RehearsalTrial(
     archive,
     archive.targets.get(name)!,
@@ -121,8 +122,8 @@ export async function rehearse(
     JSON.stringify([file, pack, segment]);
   const failures = new Map([...untried, ...trial.failures].map((one) => [subjectOf(one), one]));
   return await recordRehearsal(archive, name, {
-    at: began,
-    tookMs: archive.clock.now() - began,
+    at,
+    tookMs: archive.clock.monotonic() - began,
     pointTime: drawn?.pointTime ?? null,
     files: files.length,
     partFiles: files.filter(({ isWhole }) => !isWhole).length,

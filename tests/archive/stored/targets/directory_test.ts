@@ -231,7 +231,11 @@ fcntl.flock(3, fcntl.LOCK_EX); print(os.getpid(), flush=True); os.kill(os.getpid
   const holder = new Deno.Command("sh", { args: ["-c", script], stdout: "piped" }).spawn();
   const reader = holder.stdout.getReader();
   const pid = parseInt(new TextDecoder().decode((await reader.read()).value)), lines: string[] = [];
-  const clock = { now: Date.now, sleep: () => new Promise<void>((done) => setTimeout(done)) };
+  const clock = {
+    now: Date.now,
+    monotonic: Date.now,
+    sleep: () => new Promise<void>((done) => setTimeout(done)),
+  };
   const log = (line: string) => (lines.push(line), Deno.kill(pid, "SIGCONT"));
   using _lock = await new DirectorySpool(at.root, "a", clock, at.root, log).lock("copy");
   await Promise.all([reader.cancel(), holder.status]);

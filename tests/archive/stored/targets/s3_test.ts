@@ -33,6 +33,7 @@ const unavailable = (message: RegExp) => ({ kind: "unavailable", message });
 const clock = {
   ms: 0,
   now: () => clock.ms,
+  monotonic: () => clock.ms,
   sleep: (ms: number) => Promise.resolve(void (clock.ms += ms)),
 };
 

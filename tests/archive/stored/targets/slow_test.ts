@@ -44,7 +44,7 @@ class Bench implements AsyncDisposable {
     const settings = v.parse(S3, { s3, credentials_command: "echo ID:SECRET", ...more });
     const sleep = (ms: number) => (this.now += ms, Promise.resolve(this.onPause()));
     const monitor = new Monitor((line) => void this.notes.push(line));
-    const env = { clock: { now: () => this.now, sleep }, monitor };
+    const env = { clock: { now: () => this.now, monotonic: () => this.now, sleep }, monitor };
     return this.#opened.use(new S3Target("t", settings, env, { deadlineMs, pausesMs: [0, 0] }));
   }
 
@@ -428,7 +428,10 @@ Deno.test("a mover keeps its job while it stores a large pack, and loses it when
     if ((now += ms) >= 40 * MINUTE_MS) mover.storing = 0;
     return Promise.resolve();
   };
-  const dispatcher = new Dispatcher({ ...archive, clock: { now: () => now, sleep } }, member);
+  const dispatcher = new Dispatcher({
+    ...archive,
+    clock: { now: () => now, monotonic: () => now, sleep },
+  }, member);
   await Array.fromAsync(dispatcher.ahead(ReadableStream.from([]), () => assert.fail()));
   assert.equal(Math.round(now / MINUTE_MS), 70);
 });
@@ -463,7 +466,7 @@ if (Deno.env.get("SCOUTFS_LONG") === "1") {
     for (const command of ["release", "stage"]) await site.archive(command, file);
     assert.equal(await system("sha256sum", file), sum);
     using target = new S3Target("far", v.parse(S3, { s3: `${endpoint}/vault`, credentials }), {
-      clock: { now: Date.now, sleep: setTimeout },
+      clock: { now: Date.now, monotonic: Date.now, sleep: setTimeout },
       monitor: new Monitor(() => {}),
     });
     assert.equal((await Array.fromAsync(target.list("packs/"))).length, 1, "it was sent once");

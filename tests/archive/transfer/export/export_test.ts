@@ -337,8 +337,8 @@ test("a file that is already there must not let in more people than the archived
 
 /** Each look at the clock takes a second, so that threads take over after the first run of files. */
 function withSlowCalls(env: ReturnType<Scene["env"]>): typeof env {
-  let now = env.clock.now();
-  return { ...env, clock: { now: () => now += 1000, sleep: (ms) => env.clock.sleep(ms) } };
+  let now = env.clock.monotonic();
+  return { ...env, clock: { ...env.clock, monotonic: () => now += 1000 } };
 }
 
 async function manySmallFiles() {

@@ -42,7 +42,7 @@ export class ModelNode {
       await this.#frozen?.promise;
     };
     const env = this.env = rig.env({ step, mount: this.mount });
-    const clock = { now: () => rig.now + this.clockOffsetMs, sleep: env.clock.sleep };
+    const clock = { ...env.clock, now: () => rig.now + this.clockOffsetMs };
     const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);
     this.#ended = openArchive(adapt({ ...env, clock }))
       .then((archive) => runAgent(archive, { host, stageOnly, onKeeping })).catch((e) => e);
