@@ -17,7 +17,7 @@ function timersOf(site: Site): Timers {
   const pending = new Set<number>();
   let count = 0;
   return {
-    now: () => site.now,
+    now: () => site.monotonic,
     monotonic: () => site.disk.time,
     realtime: () => site.disk.time,
     setTimer(ms, fire) {
