@@ -14,6 +14,7 @@ import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { isUnfinished, type PointSpan, STILL } from "../../stored/index/inodes.ts";
 import type { History, Point } from "../../transfer/history/history.ts";
 import { join, nameOf, namesOf, parentOf } from "../../transfer/history/paths.ts";
+import { latestUpTo } from "../../transfer/history/timeline.ts";
 import { isInHome } from "../../stored/state/home.ts";
 import type { InodeFacts } from "../../stored/tree/entry.ts";
 import { mayList, maySearch, type Viewer } from "./access.ts";
@@ -249,7 +250,7 @@ export function* deletedBelow(
   if (points.newest === undefined) {
     throw new FsError(ENOENT, "the archive has no restore point yet");
   }
-  const first = points.from().find(({ time }) => time > since);
+  const first = points.at((latestUpTo(points.from(), since)?.nr ?? -1) + 1);
   for (const { record, links, until } of first === undefined ? [] : history.deletedFrom(first)) {
     const last = points.at(until - 1)!, next = points.at(until)!, facts = factsOf(record);
     for (const link of isUnfinished(record) ? [] : links) {

@@ -10,6 +10,7 @@ import { ACCESS_ACL, type InodeRecord, timeOf } from "../../stored/catalog/recor
 import { isUnfinished } from "../../stored/index/inodes.ts";
 import type { History, Point } from "../../transfer/history/history.ts";
 import { join, nameOf, namesOf } from "../../transfer/history/paths.ts";
+import { latestUpTo } from "../../transfer/history/timeline.ts";
 import { isInHome } from "../../stored/state/home.ts";
 import { isDirectory, isFile } from "../../stored/state/inodes.ts";
 import { aclText } from "../../stored/state/rights.ts";
@@ -72,9 +73,8 @@ export async function findAt(
   { path, at }: { path: string; at: number },
   matcher: Matcher,
 ): Promise<number> {
-  const point = history.points.from().filter(({ time, partial }) => time <= at && !partial)
-    .reduce<Point | null>((a, b) => a === null || b.time >= a.time ? b : a, null);
-  if (point === null) throw new FsError(ENOENT, "no restore point is as old as that");
+  const point = latestUpTo(history.points.from().filter(({ partial }) => !partial), at);
+  if (point === undefined) throw new FsError(ENOENT, "no restore point is as old as that");
   const start = await recordOfPath(history, viewer, today, point, path);
   await descend<[string, InodeRecord]>(["", start], async ([below, record]) => {
     const facts = factsOf(record);

@@ -18,7 +18,7 @@ import { loadedAhead } from "../../base/ahead.ts";
 import { newId } from "../../base/env.ts";
 import { isTargetFailure, rethrowIfFatal } from "../../base/errors.ts";
 import { restAfter, SHARE } from "../../base/pauses.ts";
-import { followClock, SKEW_MS } from "../state/clock.ts";
+import { followClock, hasStepped, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { replacingInodes } from "../state/name_notes.ts";
 import { CHANGING, FOREVER, START } from "../state/queues.ts";
@@ -173,10 +173,13 @@ class PointWriter {
     if (newest !== newestBefore && newest! > began + SKEW_MS) throw new Overtaken();
     await this.#keepFailures();
     const serial = await home.get("catalog.serial") ?? 0;
+    // After a step of the clock, write a point even if nothing has changed. A restore of the present
+    // time would otherwise choose an earlier point, whose time fits better.
     const isWritten = this.options.fences || !this.#recorder.recorded.isEmpty ||
       alive !== null && (this.#baseline?.needsFullScan || this.#hasEnded(known!, alive)) ||
       deleted?.isEmpty === false ||
-      this.#chains.values().some((chain) => !chain.isAt(serial, partial));
+      this.#chains.values().some((chain) => !chain.isAt(serial, partial)) ||
+      await hasStepped(this.archive, newestBefore ?? time, time);
     if (isWritten) {
       await this.#finish({ serial: serial + 1, seq, time, partial }, { alive, deleted }, fence);
     } else if (!this.#recorder.present.isEmpty) {

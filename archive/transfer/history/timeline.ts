@@ -14,6 +14,18 @@ interface Era {
 
 const PAGE_ROWS = 256;
 
+/**
+ * Returns the latest point up to `at`. It compares times rather than positions, so that a point
+ * written while the clock was wrong does not hide the others.
+ */
+export function latestUpTo(points: Iterable<IndexedPoint>, at: number): IndexedPoint | undefined {
+  let latest: IndexedPoint | undefined;
+  for (const point of points) {
+    if (point.time <= at && point.time >= (latest?.time ?? -Infinity)) latest = point;
+  }
+  return latest;
+}
+
 export class Timeline {
   readonly first: IndexedPoint | undefined;
   readonly newest: IndexedPoint | undefined;

@@ -11,9 +11,15 @@ import { consult } from "./load.ts";
 import { normalized } from "./paths.ts";
 import type { ArchivedVersion, TellRestoreEvent } from "./results.ts";
 import { findSources } from "../../stored/state/sources.ts";
+import { latestUpTo } from "./timeline.ts";
 
 interface FoundVersion extends Pick<ArchivedVersion, "time" | "until"> {
   readonly record: InodeRecord;
+  /**
+   * The number of the point that recorded the version, or a number between two points for a version
+   * that only a manifest has. Times cannot order the versions, since the clock may have been wrong.
+   */
+  readonly place: number;
 }
 
 function typeOf(record: InodeRecord): ArchivedVersion["type"] {
@@ -39,6 +45,7 @@ async function foundIn(
   const observations = history.observations(era, path, { followsRenames: true });
   const found: FoundVersion[] = observations.map(({ record, since, until }) => ({
     record,
+    place: since,
     time: points.at(since)!.time,
     until: (points.at(until) ?? successor)?.time ?? null,
   }));
@@ -54,11 +61,13 @@ async function foundIn(
           `${other.record.crtime}` === `${record.crtime}`
         );
       if (!isOfPath || recorded.has(`${ino} ${record.version}`)) continue;
-      const next = points.from().find((point) => point.time >= time);
-      found.push({ record, time, until: next?.time ?? null });
+      const before = latestUpTo(points.ofEra(era), time);
+      const next = points.from(before && before.nr + 1)
+        .find((point) => point.era === era || point.time >= time);
+      found.push({ record, place: (before?.nr ?? -1) + 0.5, time, until: next?.time ?? null });
     }
   }
-  return found.sort((a, b) => a.time - b.time);
+  return found.sort((a, b) => a.place - b.place || a.time - b.time);
 }
 
 async function versionsIn(

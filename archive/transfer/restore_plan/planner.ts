@@ -26,6 +26,7 @@ import type { RestorePlan } from "./plan.ts";
 import { versionBefore } from "../history/predecessors.ts";
 import type { TellRestoreEvent } from "../history/results.ts";
 import { isCreatedAfter, isRecordedBy } from "../history/since_point.ts";
+import { latestUpTo } from "../history/timeline.ts";
 
 export const LOST = "lost+found";
 
@@ -102,18 +103,6 @@ async function planEras(options: PlanOptions, path: string): Promise<Point[]> {
     if (late.hasPoints) used.push(point!);
   }
   return used;
-}
-
-/**
- * Returns the latest point up to `at`. It compares times rather than positions, so that a point
- * written while the clock was behind does not hide the others.
- */
-function latestUpTo(points: Iterable<Point>, at: number): Point | undefined {
-  let latest: Point | undefined;
-  for (const point of points) {
-    if (point.time <= at && point.time >= (latest?.time ?? -Infinity)) latest = point;
-  }
-  return latest;
 }
 
 /**
