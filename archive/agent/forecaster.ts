@@ -37,7 +37,7 @@ import { onlyFree, SupplyCount, uncopiedFiles } from "../transfer/space/supply.t
 import { stagingReserve } from "../transfer/space/watermarks.ts";
 import { MAX_PAUSE_MS } from "../transfer/stage/waits.ts";
 import { awaitCommits } from "../stored/state/barrier.ts";
-import { RELEASABLE, START } from "../stored/state/queues.ts";
+import { FOREVER, RELEASABLE, START } from "../stored/state/queues.ts";
 import {
   filesBeingWritten,
   isFresh,
@@ -308,6 +308,12 @@ export class Forecaster {
     // during the search is not missed.
     const uncopied = await uncopiedFiles(agent, this.member.peers.values(), seq);
     await count.until(need, [...uncopied, ...queuedForReleasing(agent, now)]);
+    // Count the files that are queued far in the future although nothing holds them, as after the
+    // clock was set back. `requeueUnheld` soon makes them releasable. If the count gives up among
+    // many held files, the rest is taken to be held too.
+    const { unknown } = supply, deferred = { seq: clock.now() + GRACE_MS + 1, ino: 0 };
+    await count.until(need, [RELEASABLE.walk(volume, FOREVER, deferred)]);
+    supply.unknown = unknown;
     // Also count the files that were closed during this search, since their space can now be freed.
     // Otherwise writers on other mounts, which cannot know of these files, would accept an outdated
     // refusal.

@@ -9,6 +9,7 @@ import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { batchesOf, InodeSet } from "../../stored/catalog/inode_set.ts";
 import { surveyTrees } from "../../stored/copies/survey.ts";
+import { expiryTime } from "../../stored/state/clock.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";
 import {
@@ -66,7 +67,7 @@ async function* inBatches(archive: Archive, inos: readonly number[]): AsyncItera
 
 /** Yields the inodes whose pins have not ended, in the order in which the pins end. */
 async function* pinned(archive: Archive): AsyncIterable<PinBatch> {
-  const from = { seq: archive.clock.now() + 1, ino: 0 };
+  const from = { seq: await expiryTime(archive) + 1, ino: 0 };
   for await (const entries of PINS.walk(archive.volume, FOREVER, from)) {
     yield await batchOf(archive, [...new Set(entries.map(({ ino }) => ino))]);
   }

@@ -14,9 +14,15 @@ import type { TellOutcome } from "../../stored/copies/survey.ts";
 import { DAY_MS } from "../../base/policy/units.ts";
 import { roomToHold } from "../../transfer/space/room.ts";
 import type { Stager } from "../../transfer/stage/stager.ts";
+import { isMisdated } from "../../stored/state/clock.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import { REQUESTS } from "../../stored/state/queues.ts";
-import { holdEndOf, isAbandoned, type RequestRecord } from "../../stored/state/requests.ts";
+import {
+  fieldsOf,
+  holdEndOf,
+  isAbandoned,
+  type RequestRecord,
+} from "../../stored/state/requests.ts";
 import { awaitsAdmission, HeldFiles } from "./held_files.ts";
 import { removeStrayHolds, requeueUnheld } from "./holds.ts";
 import { usersWithRoom } from "./limits.ts";
@@ -266,6 +272,15 @@ export class RequestService implements AsyncDisposable {
     }
     const isOpen = cancelledAt === undefined && !progress?.completedAt;
     if (isForgotten || (!isOpen && holdEnd + KEPT_MS <= now)) return removal;
+    // A request that ended while the clock was far ahead counts as having ended now. Its files would
+    // otherwise be held until the clock gets there again.
+    if (!isOpen && await isMisdated(agent, cancelledAt ?? progress!.completedAt!)) {
+      const set = fieldsOf({
+        ...progress?.completedAt && { progress: { ...progress, completedAt: now } },
+        ...cancelledAt !== undefined && { cancelledAt: now },
+      });
+      return task(() => changeAll(agent.volume, [{ ino, set }]).then(() => dueAt(now)));
+    }
     if (!isOpen && cancelledAt === undefined && now < holdEnd) {
       return task(() => inTurn(() => removeStrayHolds(agent, record)).then(() => dueAt(holdEnd)));
     }

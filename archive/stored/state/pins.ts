@@ -12,6 +12,7 @@ import { ROOT_INO } from "../../../format/constants.ts";
 import { EAGAIN, ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { FsError, nullFor } from "../../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, NewXattr } from "../../../fs/live/volume.ts";
+import { expiryTime } from "./clock.ts";
 import type { Archive } from "./home.ts";
 import { changeAll, isUnlinked } from "./inodes.ts";
 import { FOREVER, HELD, PINS, REPINNED, START } from "./queues.ts";
@@ -105,7 +106,7 @@ type Ancestry = InodeInfo[];
 export class Coverage {
   readonly #dirs = new Map<number, InodeInfo | FsError>();
   readonly #pinsOfDirs = new Map<number, readonly Pin[] | FsError>();
-  readonly #now: number;
+  #now: number;
 
   private constructor(private readonly archive: Archive) {
     this.#now = archive.clock.now();
@@ -120,6 +121,10 @@ export class Coverage {
       const found = inos.length === 0 ? [] : await archive.volume.describe(inos);
       found.forEach((dir, i) => dirs.set(inos[i], dir));
       level = found.filter((dir): dir is InodeInfo => !(dir instanceof FsError));
+    }
+    const hasEnded = (info: InodeInfo) => pinsOn(info).some(({ until }) => until <= coverage.#now);
+    if (infos.some(hasEnded) || coverage.directories.some(hasEnded)) {
+      coverage.#now = await expiryTime(archive);
     }
     return coverage;
   }

@@ -16,6 +16,7 @@ import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { COUNT, ID, parseJson } from "../../base/json.ts";
 import { sha256Of } from "../pack/manifest.ts";
+import { expiryTime } from "./clock.ts";
 import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeOne, describePresent, ensure } from "./inodes.ts";
 
@@ -71,8 +72,9 @@ export async function createToken(archive: Archive, { uid, user }: TokenUser, la
   const expiresAt = createdAt + lastsMs, sha256 = sha256Of(bytesOfText(token));
   const record: TokenRecord = { id, uid, user, createdAt, expiresAt, sha256 };
   const parent = await ensure(volume, { parent: home.ino, name: FOLDER }, PRIVATE_DIRECTORY);
+  const expiredBy = await expiryTime(archive);
   for (const old of await listTokens(archive)) {
-    if (old.expiresAt > createdAt) continue;
+    if (old.expiresAt > expiredBy) continue;
     await volume.remove({ parent, name: old.id }).catch(nullFor(ENOENT));
   }
   const ino = await ensure(volume, { parent, name: id }, S_IFREG | 0o600);

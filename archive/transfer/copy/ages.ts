@@ -13,6 +13,7 @@ import type { InodeChange, InodeInfo, Position } from "../../../fs/live/volume.t
 import { Copies } from "../../stored/copies/copies.ts";
 import { LEAST_PAUSE_MS, uncopiedSince } from "../../stored/copies/retries.ts";
 import { survey } from "../../stored/copies/survey.ts";
+import { SKEW_MS } from "../../stored/state/clock.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import type { Moment } from "../../stored/state/home_values.ts";
 import { changeAll, millisecondsOf } from "../../stored/state/inodes.ts";
@@ -48,14 +49,19 @@ export function changedSince(info: InodeInfo, look: Moment): number {
 
 async function note(archive: Archive, entries: Position[], look: Moment): Promise<void> {
   const copies = await Copies.of(archive), changes: InodeChange[] = [], waiting: WaitingFile[] = [];
-  const settled = archive.clock.now() - archive.policy.settleMs;
+  const now = archive.clock.now(), settled = now - archive.policy.settleMs;
   for (const file of (await survey(archive, entries)).files) {
-    const { info } = file, since = changedSince(info, look);
+    const { info } = file, known = changedSince(info, look);
+    // Replace a time from a clock that was ahead. `copy_within` would otherwise count from then.
+    const isAhead = (CHANGED.has(info) ? CHANGED.timeOf(info) : known) > now + SKEW_MS;
+    const since = isAhead ? Math.min(known, now) : known;
     // Queue a new file only if it keeps changing. Otherwise its creation time already shows how
     // long it has waited for a copy.
     const isDue = isRewritten(info) || (since < settled && millisecondsOf(info.ctime) > settled);
     if (!await copies.needsPacking(file)) continue;
-    if (isDue && !CHANGED.has(info)) changes.push({ ino: info.ino, set: [CHANGED.entry(since)] });
+    if (isAhead || isDue && !CHANGED.has(info)) {
+      changes.push({ ino: info.ino, set: [CHANGED.entry(since)], remove: CHANGED.entriesOf(info) });
+    }
     // Count the name as waiting since the previous check for changes at the latest, because other
     // files may have had this name since then.
     const isNew = currentStamp(info) === null && !awaitsItsImport(info);

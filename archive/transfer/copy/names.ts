@@ -13,6 +13,7 @@ import { POLL, pollAfter } from "../../base/pauses.ts";
 import { Copies } from "../../stored/copies/copies.ts";
 import { MAX_PAUSE_MS } from "../../stored/copies/retries.ts";
 import { type SurveyedFile, surveyFiles } from "../../stored/copies/survey.ts";
+import { SKEW_MS } from "../../stored/state/clock.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { changeAll } from "../../stored/state/inodes.ts";
 import {
@@ -51,8 +52,11 @@ export async function noteNames(archive: Archive, waiting: readonly WaitingFile[
     let isChanged = false;
     for (const { note } of byParent.get(dir.ino)!) {
       const had = notes.get(note.name);
-      if (had?.ino === null || had?.ino === note.ino) continue;
-      notes.set(note.name, had ? { ...had, ino: null } : note);
+      // Keep the time of the earlier note, unless it is from a clock that was ahead.
+      const since = had && had.since <= archive.clock.now() + SKEW_MS ? had.since : note.since;
+      const ino = had === undefined || had.ino === note.ino ? note.ino : null;
+      if (had?.ino === ino && had.since === since) continue;
+      notes.set(note.name, { ...note, ino, since });
       isChanged = true;
     }
     const reviewAt = Math.min(NAMED.timeOf(dir), reviewTime(archive, []));

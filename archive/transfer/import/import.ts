@@ -27,6 +27,7 @@ import type { InodeRecord } from "../../stored/catalog/record.ts";
 import { isUsersPath, isWithin, join } from "../history/paths.ts";
 import { StagingDirectory } from "../inode_builder/staging_directory.ts";
 import { restorable } from "../../stored/points/restorable.ts";
+import { isMisdated } from "../../stored/state/clock.ts";
 import type { Archive } from "../../stored/state/home.ts";
 import { type ImportBalance, Imports } from "../../stored/state/imports.ts";
 import { isDirectory } from "../../stored/state/inodes.ts";
@@ -407,8 +408,9 @@ export async function importTree(
   const holds = await sampler.holdings(unseen);
   const isQuiet = imported + updated + deleted === 0;
   // A run that changed nothing keeps the earlier `ended`, so that no further restore point is
-  // needed.
-  const ended = (isQuiet && earlier?.to === to ? earlier.ended : null) ?? archive.clock.now();
+  // needed. A time from a clock that was ahead is replaced, since no point would be later than it.
+  const kept = isQuiet && earlier?.to === to ? earlier.ended : null;
+  const ended = kept === null || await isMisdated(archive, kept) ? archive.clock.now() : kept;
   const checked = isQuiet || listing.kind !== "tree" ? began : undefined;
   // `isStored` is true if all imported files have copies and are in a restore point. Determine it
   // before reading `made`, so that a file that is removed meanwhile is not counted as copied.
