@@ -137,7 +137,7 @@ async function live(kind: Kind, isSilent: boolean) {
       if (!done.has(name) && ended.has(name) && isReached(run)) done.set(name, ms);
     }
     for (const [name, since] of monitor.steps) {
-      longest.set(name, Math.max(longest.get(name) ?? 0, scene.now - since));
+      longest.set(name, Math.max(longest.get(name) ?? 0, scene.monotonic - since));
     }
     if (ms < kind.timeoutMs + PAUSE_MS) requests = scene.requests;
     const isOver = done.size === Object.keys(JOBS).length;
