@@ -98,6 +98,8 @@ adminTest(
   String.raw`. '${new URL("archive.sh", import.meta.url).pathname}'
   configure nas; mkdir $MNT/.archive; echo mail >$MNT/.archive/mbox
   refused "not the archive's: rename it" archive init
+  mkdir -p $MNT/.archive/packs/2020; refused "not the archive's" archive init; rm -r $MNT/.archive/packs
+  echo Ohio >$MNT/.archive/state; refused "not the archive's" archive init; rm $MNT/.archive/state
   is "$(ls -A $MNT/.archive)" mbox; mv $MNT/.archive $MNT/mail; archive init
   cp original $MNT/f; archive copy $MNT/f; rm -r nas; archive init --replace nas
   raw() { scoutfs release -V "$(scoutfs stat -s data_version $1)" -c $TOML $1; }

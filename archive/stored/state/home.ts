@@ -22,6 +22,7 @@ import { changeOne, describeOne, ensure, isDirectory, unlessRetained } from "./i
 /** The prefix of the archive's attributes, except those with an `indx`, `srch` or `totl` tag. */
 export const PREFIX = "scoutfs.hide.archive.";
 export const PRIVATE_DIRECTORY = S_IFDIR | 0o700;
+const RECORD_FILE = S_IFREG | 0o600;
 const HOME: Link = { parent: ROOT_INO, name: HOME_NAME };
 
 /** The environment of a volume that has an archive, with the archive's id and home. */
@@ -33,7 +34,7 @@ export interface Archive extends ArchiveEnv {
 export const isInHome = (path: string): boolean => `${path}/`.startsWith(`${HOME_NAME}/`);
 
 export async function ensureRecordFile(volume: Volume, link: Link): Promise<number> {
-  const ino = await ensure(volume, link, S_IFREG | 0o600);
+  const ino = await ensure(volume, link, RECORD_FILE);
   if (!(await describeOne(volume, ino)).retention) {
     await volume.setFields(ino, { retention: true }).catch(unlessRetained(volume, ino));
   }
@@ -166,14 +167,29 @@ const notTheArchives = (): FsError =>
  * again. After a repair, the archive's directory can lack its state and still have its records.
  */
 async function requireNoOtherFiles(volume: Volume, ino: number): Promise<void> {
-  for (const name of [STATE_NAME, "packs"]) {
-    if (await volume.lookup({ parent: ino, name }) !== null) return;
-  }
+  if (await hasState(volume, ino) || await hasRecords(volume, ino)) return;
   for await (const entries of volume.list(ino)) {
-    // Another process may be creating the archive at this moment.
-    if (entries.some(({ name }) => name === STATE_NAME)) return;
-    if (entries.length > 0) throw notTheArchives();
+    // Look again, since another process may be creating the archive at this moment.
+    if (entries.length > 0 && !await hasState(volume, ino)) throw notTheArchives();
   }
+}
+
+/** Whether the directory has the archive's state file, and not just a file of that name. */
+async function hasState(volume: Volume, parent: number): Promise<boolean> {
+  const ino = await volume.lookup({ parent, name: STATE_NAME });
+  if (ino === null) return false;
+  const info = await describeOne(volume, ino, `${PREFIX}id`);
+  return info.xattrs.has(`${PREFIX}id`) || (info.mode === RECORD_FILE && info.size === 0);
+}
+
+/** Whether the directory has `packs` with a folder of records (record_folders.ts). */
+async function hasRecords(volume: Volume, parent: number): Promise<boolean> {
+  const ino = await volume.lookup({ parent, name: "packs" });
+  if (ino === null || !isDirectory(await describeOne(volume, ino))) return false;
+  for await (const entries of volume.list(ino)) {
+    if (entries.some(({ name }) => /^[0-9a-f]{2}$/.test(name))) return true;
+  }
+  return false;
 }
 
 export async function openArchive(env: ArchiveEnv): Promise<Archive> {
