@@ -46,8 +46,8 @@ export interface HomeValues {
    */
   [key: `restored.${string}`]: string;
   /**
-   * By target id: the checksum of the target's listing when the last `restore --all` began. Null once
-   * the volume has adopted the target (restore/coverage.ts).
+   * By target id: the checksum of the target's listing when the first `restore --all` began. Null
+   * once the volume has adopted the target (restore/coverage.ts).
    */
   [key: `seen.${string}`]: string | null;
   /** By era: the ids of the last points that this volume wrote in the era (restore/own_eras.ts). */

@@ -336,7 +336,8 @@ export class Builder {
   async #useExisting(dir: PlannedDirectory, info: InodeInfo): Promise<void> {
     const context = this.#context, { path, item } = dir;
     if (!isDirectory(info)) {
-      return this.#skipTree(dir, "exists with another type: nothing below it was restored");
+      const why = "exists with another type, so nothing below it was restored: move it aside";
+      return this.#skipTree(dir, why);
     }
     if (!await this.#keepsPrivate(dir, info)) return;
     const isUnfinished = item !== null && info.xattrs.has(UNFINISHED);

@@ -3,8 +3,8 @@
  * a checksum of each target's listing. `adopt` compares that checksum with the current listing,
  * because the former owner may have written more to the target since.
  *
- * Every `restore --all` also notes the checksum when it begins. A target that changes afterwards
- * shows that its owner is alive.
+ * The first `restore --all` also notes the checksum when it begins. A target that changes afterwards
+ * shows that its owner is alive. Only a repeat that finishes makes up for such a change.
  */
 
 import { createHash } from "node:crypto";
@@ -51,8 +51,8 @@ export async function isCovered(archive: Archive, source: LabelledTarget): Promi
 }
 
 /**
- * Notes the `digests` of the `foreign` targets, for `hasChangedSinceRestore`. Returns whether one
- * differs from what an earlier restore noted.
+ * Notes the `digests` of the `foreign` targets, for `hasChangedSinceRestore`. An earlier restore's
+ * note stays, since this restore may yet be refused or interrupted. Returns whether one differs.
  */
 export async function noteListings(
   { home }: Archive,
@@ -63,7 +63,7 @@ export async function noteListings(
   for (const key of foreign.map(keyOf)) {
     const seen = await home.get(`seen.${key}`), now = digests.get(key) ?? null;
     hasChanged ||= seen !== null && now !== null && seen !== now;
-    await home.set(`seen.${key}`, now);
+    if (seen === null) await home.set(`seen.${key}`, now);
   }
   return hasChanged;
 }
@@ -74,7 +74,7 @@ export async function forgetListing(home: Home, source: LabelledTarget): Promise
   if (await home.get(key) !== null) await home.set(key, null);
 }
 
-/** Whether the target's points or packs have changed since the last `restore --all` began. */
+/** Whether the target's points or packs have changed since the first `restore --all` began. */
 export async function hasChangedSinceRestore(home: Home, source: LabelledTarget): Promise<boolean> {
   const seen = await home.get(`seen.${keyOf(source)}`);
   if (seen === null) return false;

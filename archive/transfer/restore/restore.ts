@@ -30,7 +30,7 @@ import { attach, findSources, learnTarget } from "../../stored/state/sources.ts"
 import { checkShare, endShare, forgetShares } from "./shares.ts";
 import { StagingDirectory } from "../inode_builder/staging_directory.ts";
 
-const ONLY_ADDS = "the old volume has changed since the last restore, and a repeat only adds: " +
+const ONLY_ADDS = "the old volume has changed since the first restore, and a repeat only adds: " +
   "what was deleted or renamed there stays here too. For an exact copy, restore onto a new volume";
 
 /**

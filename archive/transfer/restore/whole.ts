@@ -38,7 +38,7 @@ export class WholeRestore {
       return `a part of the archive cannot be read now: ${until} read it`;
     }
     if (evidence.hasSkippedTree) {
-      return `a directory was left out: move aside what has its name; ${until} brought it back`;
+      return `a directory was left out, as its error explains: ${until} brought it back`;
     }
     if (evidence.hasFailed || evidence.settled < evidence.planned) {
       return `not all paths were restored: ${until} brought them back`;

@@ -147,8 +147,11 @@ Deno.test("a repeated recovery refuses a directory that the old volume has close
     assert.match(told.join("\n"), /deleted or renamed .* stays/);
     const later = () => s.disk.tree().keys().filter((path) => path.endsWith("later")).toArray();
     assert.deepEqual(later(), []);
+    await assert.rejects(adopt(s.env()), /restore --all` on a new volume/);
+    assert.doesNotMatch(told.join("\n"), /move aside/);
     chmod(s, dir, 0o700);
     assert.deepEqual([await s.restore(), later().length], [[], 2]);
+    assert.equal((await adopt(s.env())).needsRestore, false);
   }
 });
 
