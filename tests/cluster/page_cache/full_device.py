@@ -33,6 +33,13 @@ def fill_all_pools(files, journal):
         fill_device(files, journal, node)
 
 
+def empty_device(files):
+    """Makes room for the next seed. Removing a file that both nodes know frees its blocks late."""
+    with filler(files, 0) as file:
+        file.truncate(0)
+        os.fsync(file.fileno())
+
+
 class FullCalls(DataCalls):
     def store(self, mapping, slots):
         for slot in slots[: 2 * PAGE_SLOTS]:

@@ -12,7 +12,7 @@ import glob, itertools, json, math, multiprocessing, os, random, re, shutil, sig
 
 sys.path.append(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
-from full_device import FullWorker, fill_all_pools
+from full_device import FullWorker, empty_device, fill_all_pools
 from history import Journal
 from oracle import Oracle
 from plan import NODES, ROUNDS, Plan
@@ -48,6 +48,8 @@ def conduct(files, barrier, _number, journal):
         barrier.wait()
     barrier.wait()
     files.read_finally(journal)
+    if files.plan.is_full:
+        empty_device(files)
     shutil.rmtree(files.directories[0])
 
 
