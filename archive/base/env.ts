@@ -15,7 +15,7 @@ import type { Policy } from "./policy/policy.ts";
 import type { AgentProgress } from "./progress.ts";
 import type { ByteSource, Target } from "./target.ts";
 
-export interface WallClock {
+export interface ArchiveClock {
   /** Returns whole milliseconds since 1970. The time can jump forward or backward. */
   now(): number;
   /**
@@ -68,7 +68,7 @@ export interface ArchiveEnv {
   readonly openSource: OpenSource;
   readonly spool: Spool;
   readonly hashers: Hashers;
-  readonly clock: WallClock;
+  readonly clock: ArchiveClock;
   /** The time zone in which messages show times. */
   readonly zone: TimeZone;
   readonly random: Random;

@@ -36,7 +36,7 @@ import { AgentFiles, warnIfOffline, warnOfOfflineKeys } from "./agent_files.ts";
 import type { CommandContext } from "./context.ts";
 import { placeOf, whyUnwritable } from "./places.ts";
 import { blockingUsers } from "./users.ts";
-import { systemWallClock } from "./wall_clock.ts";
+import { systemClock } from "./clock.ts";
 
 export interface HostEnv extends ArchiveEnv, AsyncDisposable {
   readonly config: Config;
@@ -155,7 +155,7 @@ export function openTargets(
   opened = new AsyncDisposableStack(),
 ): Omit<HostEnv, "volume"> {
   if (config.targets.values().some(runsPrograms)) startLauncher();
-  const clock = systemWallClock(signal),
+  const clock = systemClock(signal),
     spool = new DirectorySpool(
       config.spool,
       owner,

@@ -21,7 +21,7 @@ import { asSeenFromHere, readConfig } from "../../archive/host/env.ts";
 import { amountText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 import { endsWithin } from "./silence.ts";
-import { systemWallClock } from "../../archive/host/wall_clock.ts";
+import { systemClock } from "../../archive/host/clock.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 
 export interface TapeOptions extends DryRun {
@@ -146,7 +146,7 @@ export async function tape(
   const all = new Map<string, TapeSettings>();
   for (const [name, settings] of config.targets) if ("drives" in settings) all.set(name, settings);
   const name = chosen(path, all, options.target);
-  const clock = systemWallClock(new AbortController().signal);
+  const clock = systemClock(new AbortController().signal);
   const spool = new DirectorySpool(config.spool, "tape", clock), random = new SystemRandom();
   const around = { clock, spool, monitor, random, runtimeDir: runtimeDir() };
   using target = openTapes(name, all.get(name)!, around);

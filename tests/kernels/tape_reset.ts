@@ -10,7 +10,7 @@ import { openTarget } from "../../archive/stored/targets/open.ts";
 import { DirectorySpool } from "../../archive/stored/targets/spool.ts";
 import { StDrive } from "../../archive/stored/targets/tape/st.ts";
 import { readConfig } from "../../archive/host/env.ts";
-import { systemWallClock } from "../../archive/host/wall_clock.ts";
+import { systemClock } from "../../archive/host/clock.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 
 const [config, key, command, ending] = Deno.args, { open } = StDrive.prototype;
@@ -30,7 +30,7 @@ StDrive.prototype.open = async function () {
 };
 
 const { targets: [[name, settings]], spool } = readConfig(config);
-const clock = systemWallClock(new AbortController().signal);
+const clock = systemClock(new AbortController().signal);
 using target = openTarget(name, settings, {
   ...{ clock, random: new SystemRandom(), monitor: new Monitor(console.log) },
   spool: new DirectorySpool(spool, "reset", clock),

@@ -6,12 +6,12 @@ import { Monitor } from "../../archive/base/monitor.ts";
 import { openTarget } from "../../archive/stored/targets/open.ts";
 import { DirectorySpool } from "../../archive/stored/targets/spool.ts";
 import { readConfig } from "../../archive/host/env.ts";
-import { systemWallClock } from "../../archive/host/wall_clock.ts";
+import { systemClock } from "../../archive/host/clock.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { targetSuite } from "../archive/stored/targets/suite.ts";
 
 const { targets: [[name, settings]], spool } = readConfig(Deno.args[0]);
-const clock = systemWallClock(new AbortController().signal);
+const clock = systemClock(new AbortController().signal);
 using target = openTarget(name, settings, {
   ...{ clock, random: new SystemRandom(), monitor: new Monitor(console.log) },
   spool: new DirectorySpool(spool, "suite", clock),

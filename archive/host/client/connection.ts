@@ -13,7 +13,7 @@ import { mountAt, type MountEntry, mountTable } from "../../../fs/sys/mount_tabl
 import { realPath } from "../../../fs/sys/paths.ts";
 import { isVolume, physical, volumeOf } from "./ask.ts";
 import type { CommandContext } from "../context.ts";
-import { systemWallClock } from "../wall_clock.ts";
+import { systemClock } from "../clock.ts";
 
 const DIRECTORIES_KEPT = 10_000;
 
@@ -124,7 +124,7 @@ export async function* watch(
   id: string,
   signal = new AbortController().signal,
 ): AsyncIterable<RequestStatus | null> {
-  const clock = systemWallClock(signal), began = performance.now();
+  const clock = systemClock(signal), began = performance.now();
   for (;;) {
     signal.throwIfAborted();
     const status = await requests.status(id).catch((e) =>

@@ -35,7 +35,7 @@ import { canGoStale, Reloader, yieldingTo } from "./reload.ts";
 import { RequestCalls } from "../sockets/request_server.ts";
 import { socketNamesOf } from "../sockets/socket_client.ts";
 import { SocketServer } from "../sockets/socket_server.ts";
-import { systemWallClock } from "../wall_clock.ts";
+import { systemClock } from "../clock.ts";
 
 const MOUNT_POLL_MS = 500, UNMOUNT_POLL_MS = 1000;
 /** How long the daemon waits at its end for the scrapes that are under way. */
@@ -108,7 +108,7 @@ export class AgentDaemon implements AsyncDisposable {
    * there to read it. Later, the daemon survives the loss of the mount and waits for a new one.
    */
   async run(): Promise<void> {
-    const { config, monitor, stop } = this, clock = systemWallClock(stop);
+    const { config, monitor, stop } = this, clock = systemClock(stop);
     await this.#tryListening();
     while (!stop.aborted) {
       await this.#serveMount().catch((e: unknown) => {

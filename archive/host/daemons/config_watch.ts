@@ -8,7 +8,7 @@
  */
 
 import { Buffer } from "node:buffer";
-import type { WallClock } from "../../base/env.ts";
+import type { ArchiveClock } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import type { Monitor } from "../../base/monitor.ts";
 import { EAGAIN, EBUSY } from "../../../format/errno.ts";
@@ -79,7 +79,7 @@ export class ConfigWatch implements Disposable {
    * Watches the file until `clock.sleep` rejects, which it does when the daemon stops. `afterLook`
    * is called about once a second, and never during a `take`.
    */
-  async run(clock: WallClock, take: Take, afterLook?: () => Promise<void>): Promise<never> {
+  async run(clock: ArchiveClock, take: Take, afterLook?: () => Promise<void>): Promise<never> {
     for (;;) {
       const asked = new Promise<void>((resolve) => this.#endPause = resolve);
       // If the file has changed, wait a full `LOOK_MS` for it to settle. Otherwise use `inStep`,

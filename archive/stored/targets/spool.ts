@@ -8,7 +8,7 @@ import type { DatabaseSync } from "node:sqlite";
 import process from "node:process";
 import { EINVAL, EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { KeptDatabase, Spool, SpoolFile, WallClock } from "../../base/env.ts";
+import type { ArchiveClock, KeptDatabase, Spool, SpoolFile } from "../../base/env.ts";
 import { SpoolError } from "../../base/errors.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { openKeptDatabase } from "./kept_database.ts";
@@ -31,7 +31,7 @@ export class DirectorySpool implements Spool {
   constructor(
     private readonly path: string,
     private readonly fsid: string,
-    private readonly clock: WallClock,
+    private readonly clock: ArchiveClock,
     private readonly keptPath = path,
     private readonly log = (_line: string) => {},
     private readonly barred: ReadonlyMap<string, string> = new Map(),

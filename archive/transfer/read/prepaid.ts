@@ -9,7 +9,7 @@
 
 import { LOCAL_PREFIX } from "../../../format/archive_names.ts";
 import type { InodeInfo, Range, Volume } from "../../../fs/live/volume.ts";
-import type { WallClock } from "../../base/env.ts";
+import type { ArchiveClock } from "../../base/env.ts";
 import { rethrowIfFatal } from "../../base/errors.ts";
 import { endOf } from "../../stored/pack/sparse_map.ts";
 import type { EffectiveRule } from "../../base/policy/policy.ts";
@@ -49,7 +49,7 @@ export class Prepaid {
   readonly #payments = new Map<string, Payment[]>();
 
   /** Without a volume, the payments are kept only in this process's memory. */
-  constructor(private readonly clock: WallClock, private readonly volume?: Volume) {}
+  constructor(private readonly clock: ArchiveClock, private readonly volume?: Volume) {}
 
   /**
    * Whether the user has paid for `range`. A payment applies to any wait that began less than a day

@@ -11,7 +11,7 @@
  * outside the tree that a `tar` reads is fetched.
  */
 
-import type { WallClock } from "../../base/env.ts";
+import type { ArchiveClock } from "../../base/env.ts";
 import {
   ENTRY_ORDERS,
   type EntryOrder,
@@ -111,7 +111,7 @@ export class Neighbours {
   /** The most recently used scan comes first. */
   #scans: NeighbourScan[] = [];
 
-  constructor(private readonly tree: TreeOrder, private readonly clock: WallClock) {}
+  constructor(private readonly tree: TreeOrder, private readonly clock: ArchiveClock) {}
 
   /** Notes that `user` waits for a file, and returns the scan that this wait belongs to. */
   async scanAt(user: number, file: TreeOrderEntry): Promise<NeighbourScan> {

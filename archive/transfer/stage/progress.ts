@@ -1,6 +1,6 @@
 /** Tracks how far the staging for a waiting program has got, and where the data comes from. */
 
-import type { WallClock } from "../../base/env.ts";
+import type { ArchiveClock } from "../../base/env.ts";
 import { tapesOf } from "../../base/media.ts";
 import type { Target } from "../../base/target.ts";
 import type { ScheduleRead } from "../read/fetch.ts";
@@ -14,7 +14,7 @@ export class StageProgress {
   #readingSince: number | null = null;
 
   /** `bytes` is the most that the staging will fetch. */
-  constructor(private readonly clock: WallClock, private readonly bytes: number) {}
+  constructor(private readonly clock: ArchiveClock, private readonly bytes: number) {}
 
   watching(scheduleRead: ScheduleRead): ScheduleRead {
     return (target, key, span, read) => {

@@ -23,7 +23,7 @@ const { ModelLibrary }: typeof import("../stored/targets/tape/library.ts") = awa
 const folder = Deno.env.get("SCOUTFS_TAPES")!;
 const namesIn = (path: string) => [...Deno.readDirSync(path)].map(({ name }) => name).sort();
 const library = new ModelLibrary(
-  { now: Date.now, monotonic: Date.now, sleep: () => Promise.resolve() },
+  { now: Date.now, sleep: () => Promise.resolve() },
   { barcodes: namesIn(folder), capacity: CAPACITY, drives: 1 },
 );
 

@@ -1,7 +1,7 @@
 /** When a daemon tries a refused configuration again. */
 
 import assert from "node:assert/strict";
-import type { WallClock } from "../../../archive/base/env.ts";
+import type { ArchiveClock } from "../../../archive/base/env.ts";
 import type { Monitor } from "../../../archive/base/monitor.ts";
 import { ConfigWatch } from "../../../archive/host/daemons/config_watch.ts";
 import { EIO } from "../../../format/errno.ts";
@@ -14,7 +14,7 @@ Deno.test("one try that has waited long for a hung node does not put the next on
   const clock = {
     now: () => ms,
     sleep: (more: number) => (ms += more) > 200_000 ? Promise.reject("end") : Promise.resolve(),
-  } as WallClock;
+  } as ArchiveClock;
   const monitor = { raise() {}, clear() {}, drop() {}, log() {} } as unknown as Monitor;
   using watch = new ConfigWatch(path, new Uint8Array(), monitor);
   performance.now = () => ms;

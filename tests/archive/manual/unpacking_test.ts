@@ -5,7 +5,7 @@ import { Buffer } from "node:buffer";
 import { dirname } from "node:path";
 import { parseConfig } from "../../../archive/base/policy/config.ts";
 import type { EncodingSettings } from "../../../archive/base/policy/schema.ts";
-import { systemWallClock } from "../../../archive/host/wall_clock.ts";
+import { systemClock } from "../../../archive/host/clock.ts";
 import { initArchive } from "../../../archive/stored/state/ownership.ts";
 import { openTarget } from "../../../archive/stored/targets/open.ts";
 import { FaultyS3 } from "../../helpers/faulty_s3.ts";
@@ -49,7 +49,7 @@ async function saveOnto(where: string, encoding: EncodingSettings, { dir }: Plac
   const settings = parseConfig("archive.toml", text, () => null).targets.get("a")!;
   const rig = new Rig(),
     modelEnv = rig.env.bind(rig),
-    clock = systemWallClock(new AbortController().signal);
+    clock = systemClock(new AbortController().signal);
   using target = openTarget("a", settings, { ...modelEnv(), clock, runtimeDir: dir });
   rig.env = (options) => ({ ...modelEnv(options), targets: new Map([["a", target]]) });
   await initArchive(rig.env());

@@ -12,7 +12,7 @@
 
 import { S3, type S3ClientConfig } from "@aws-sdk/client-s3";
 import { readSmallFile } from "../../../../fs/sys/small_file.ts";
-import type { ArchiveEnv, WallClock } from "../../../base/env.ts";
+import type { ArchiveClock, ArchiveEnv } from "../../../base/env.ts";
 import { TargetError, type TargetFailure } from "../../../base/errors.ts";
 import { type BucketAddress, bucketAddress, type S3Settings } from "../../../base/policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
@@ -213,7 +213,7 @@ export const regionOf = ({ region, s3 }: S3Settings): string =>
     "us-east-1";
 
 export class S3Connection implements Disposable {
-  readonly clock: WallClock;
+  readonly clock: ArchiveClock;
   readonly address: BucketAddress;
   readonly buffers = new PartBuffers();
   readonly window = new UploadWindow();

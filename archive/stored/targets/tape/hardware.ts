@@ -7,7 +7,7 @@
 import type { DatabaseSync } from "node:sqlite";
 import { EIO } from "../../../../format/errno.ts";
 import { FsError } from "../../../../fs/io/errors.ts";
-import type { ArchiveEnv, WallClock } from "../../../base/env.ts";
+import type { ArchiveClock, ArchiveEnv } from "../../../base/env.ts";
 
 /**
  * A failure of a drive, the changer or the records. It does not imply that any object is damaged or
@@ -223,10 +223,10 @@ export const isCleaningCartridge = (barcode: string): boolean => barcode.startsW
 export const POLL_MS = 250;
 
 /** Returns the time that has passed since a reading of the monotonic clock. */
-export const msSince = (clock: WallClock, time: number): number => clock.monotonic() - time;
+export const msSince = (clock: ArchiveClock, time: number): number => clock.monotonic() - time;
 
 /** Returns the age of a stored time. It is never negative, even if the clock was set back. */
-export const ageOf = (clock: WallClock, time: number): number => Math.abs(clock.now() - time);
+export const ageOf = (clock: ArchiveClock, time: number): number => Math.abs(clock.now() - time);
 
 /**
  * Returns the name of a lock's *turnstile*: a second lock, which the next process in line holds

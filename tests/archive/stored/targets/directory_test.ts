@@ -6,7 +6,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { DirectoryTarget } from "../../../../archive/stored/targets/directory.ts";
 import { DirectorySpool } from "../../../../archive/stored/targets/spool.ts";
 import { sourceOf } from "../../../../archive/base/target.ts";
-import { systemWallClock } from "../../../../archive/host/wall_clock.ts";
+import { systemClock } from "../../../../archive/host/clock.ts";
 import { testUnless, whyNoExt4, whyNoTmpfs } from "../../../helpers/needs.ts";
 import { until } from "../../../helpers/volume.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
@@ -198,7 +198,7 @@ testUnless(whyNoExt4(), "a filesystem that hangs in a transfer is reported", asy
 
 testUnless(whyNoTmpfs(), "the spool's files and databases are in it, without names", async () => {
   using at = place("mount -t tmpfs -o size=24M none");
-  const spool = new DirectorySpool(at.root, "0", systemWallClock(new AbortController().signal));
+  const spool = new DirectorySpool(at.root, "0", systemClock(new AbortController().signal));
   const free = spool.freeBytes();
   using database = spool.database(), file = spool.create();
   database.exec("CREATE TABLE t AS SELECT randomblob(16000000)");
@@ -213,7 +213,7 @@ testUnless(whyNoTmpfs(), "the spool's files and databases are in it, without nam
 
 Deno.test("a lock of the spool has one holder for each volume", async () => {
   using at = place();
-  const clock = systemWallClock(AbortSignal.abort(new Error("would wait")));
+  const clock = systemClock(AbortSignal.abort(new Error("would wait")));
   const lock = (fsid: string) => new DirectorySpool(at.root, fsid, clock).lock("copy");
   {
     using _a = await lock("a"), _b = await lock("b");

@@ -1,11 +1,11 @@
-/** Implements `WallClock` with the system's clock and timers. */
+/** Implements `ArchiveClock` with the system's clock and timers. */
 
-import type { WallClock } from "../base/env.ts";
+import type { ArchiveClock } from "../base/env.ts";
 
 /** The longest delay that `setTimeout` supports. A longer timer would fire at once. */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;
 
-export function systemWallClock(signal: AbortSignal): WallClock {
+export function systemClock(signal: AbortSignal): ArchiveClock {
   const sleep = async (ms: number): Promise<void> => {
     signal.throwIfAborted();
     const { promise, resolve } = Promise.withResolvers<unknown>();
