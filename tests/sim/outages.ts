@@ -1,7 +1,7 @@
 /**
  * A simulated cluster whose machines (machine.ts) are shut down, rebooted, lose their power, have their
- * mounts killed or stopped, lose their devices, cannot be fenced and are cloned, in rounds. A run fails when
- * a mount writes after it counted as fenced, a file is lost that was closed before an orderly shutdown or
+ * mounts killed or stopped, lose their devices or network, cannot be fenced and are cloned, in rounds. A run
+ * fails when a mount writes after it counted as fenced, a file is lost that was closed before an orderly shutdown or
  * synced, a healthy host is fenced, `status` hides whom the others wait for, or the cluster does not come back.
  */
 
@@ -36,6 +36,7 @@ export const EVENTS = [
   "failing fence",
   "lost path",
   "array outage",
+  "short outage",
 ] as const;
 export type OutageEvent = typeof EVENTS[number];
 
@@ -55,6 +56,8 @@ const { quorumDeviceTimeoutMs: DEVICE_TIMEOUT_MS } = DEFAULT_MOUNT_OPTIONS;
 const REPLACED_MS = 60_000;
 /** After an outage of the array, the hosts' paths come back within this time. */
 const FAILOVER_MS = 30_000;
+/** No host may be fenced for losing its network for this long (docs/filesystem/cluster.md). */
+const SHORT_OUTAGE_MS = 19_000;
 /** Stands for a path that is not repaired before its host is fenced. */
 const FOR_EVER_MS = 400_000;
 
@@ -217,6 +220,17 @@ class Outages implements Site {
           await this.#wait(1_000);
           await this.#breakPath(machine, fault, ms + random.below(FAILOVER_MS));
         });
+      }
+      case "short outage": {
+        // No mount is exposed to fencing.
+        const leader = all.find((m) => m.host!.node === this.cluster.leader)!;
+        const { term } = this.cluster.leader!;
+        await this.#isolate(
+          random.oneIn(4) ? this.#some()[0] : leader,
+          random.below(SHORT_OUTAGE_MS),
+        );
+        await wait(this.cluster, STALL_MS);
+        return void (this.cluster.leader?.term !== term && this.seen.add("replaced, and spared"));
       }
       case "mixed":
         return void await each(this.#some(), async (machine) => {
@@ -386,10 +400,15 @@ class Outages implements Site {
     // Of two members that lose each other, either may be fenced.
     const isPair = this.#machines.filter((m) => m.slot !== null).length === 2;
     for (const { host } of isPair ? this.#machines : [original]) this.exposed.add(host!.node.rid);
-    original.isIsolated = true;
+    await this.#isolate(original, 50_000);
+  }
+
+  async #isolate(machine: Machine, ms: number): Promise<void> {
+    this.note(machine.nr, `has no network for ${ms} ms`);
+    machine.isIsolated = true;
     this.rewire();
-    await wait(this.cluster, 50_000);
-    original.isIsolated = false;
+    await wait(this.cluster, ms);
+    machine.isIsolated = false;
     this.rewire();
   }
 

@@ -12,6 +12,7 @@ const OUTCOMES: Partial<Record<OutageEvent, string[]>> = {
   "failing fence": ["failure shown"],
   "lost path": ["leader gave way", "evicted without path"],
   "array outage": ["array hangs"],
+  "short outage": ["replaced, and spared"],
 };
 const MAX_SEEDS = 100;
 
