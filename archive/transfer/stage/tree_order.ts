@@ -64,7 +64,7 @@ export class TreeOrder {
     order: EntryOrder,
   ): AsyncGenerator<TreeOrderEntry> {
     for (const next of await this.#behind(ino, parent, order)) {
-      if (next > 0) yield { ino: Math.abs(next), parent };
+      if (next > 0) yield { ino: next, parent };
     }
   }
 
@@ -85,7 +85,7 @@ export class TreeOrder {
           open.pop();
           continue;
         }
-        yield { ino: next, parent };
+        yield { ino: Math.abs(next), parent };
         if (next > 0 || open.length === MAX_DEPTH) continue;
         open.push({ parent: -next, rest: (await this.#listingOf(-next))[order].values() });
       }
