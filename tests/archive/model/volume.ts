@@ -81,6 +81,7 @@ function ofVersion(disk: ModelDisk, ino: number, version: bigint): Node {
 
 /** A mount hides a file without a name, unless somebody may yet need it staged. */
 function findable(disk: ModelDisk, ino: number): Node {
+  if (ino < 0) throw new RangeError(`no request can hold the inode number ${ino}`);
   const node = disk.get(ino);
   const isHidden = disk.opened.has(ino) && node.links.length === 0 && offlineBlocks(node) === 0;
   if (isHidden) throw errnoError(ENOENT);
