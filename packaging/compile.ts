@@ -37,11 +37,11 @@ function stub(hash: string): string {
   return `#!/bin/sh
 # scoutfs, with its runtime: unpacks once, then runs from the cache.
 set -e
-cache="\${XDG_CACHE_HOME:-\${HOME:+$HOME/.cache}}"
-base="\${SCOUTFS_CACHE:-\${cache:+$cache/scoutfs}}"
-usable() { [ -n "$base" ] && (umask 077; mkdir -p "$base" 2>/dev/null) && [ -w "$base" ]; }
+# Never in the home: that may lie on the volume, where the program itself would be released.
+base="\${SCOUTFS_CACHE:-/var/cache/scoutfs}"
+usable() { (umask 077; mkdir -p "$base" 2>/dev/null) && [ -w "$base" ]; }
 if [ ! -e "$base/${hash}/ready" ] && ! usable; then
-  # No home directory. Anybody may have made this name, and we run what is in it.
+  # This is not root. Anybody may have made this name, and we run what is in it.
   base="\${SCOUTFS_CACHE:-\${TMPDIR:-/var/tmp}/scoutfs-$(id -u)}"
   if ! usable || [ -L "$base" ] || [ ! -O "$base" ]; then
     echo "scoutfs: cannot unpack into $base: set SCOUTFS_CACHE to a directory of your own" >&2
@@ -53,6 +53,8 @@ if [ ! -e "$dir/ready" ]; then
   part=$(mktemp -d "$base/part.XXXXXX")
   tail -n +__LINES__ "$0" | gzip -dc | tar -x -C "$part"
   : > "$part/ready"
+  # Whatever cleans /var/tmp of unread files takes "ready" first, and may leave the rest.
+  if [ -d "$dir" ] && [ ! -e "$dir/ready" ]; then rm -rf "$dir"; fi
   mv -T "$part" "$dir" 2>/dev/null || rm -rf "$part"
 fi
 export DENO_DIR="$dir/cache" SCOUTFS_EXECUTABLE="$(readlink -f "$0")"

@@ -28,6 +28,18 @@ async function archiveToS3(dir: string, env: Record<string, string>): Promise<vo
   assert.match(Deno.readTextFileSync(`${dir}/r`), /<script>\/\*\*\s+\* plotly\.js v/);
 }
 
+function assertLeavesHomeAlone(dir: string, PATH: string): void {
+  const HOME = `${dir}/home of zoë`, TMPDIR = `${dir}/tmp`;
+  Deno.chmodSync(dir, 0o755);
+  run("install", ["-d", "-o", "1234", HOME, TMPDIR], { PATH });
+  const user = ["--reuid=1234", "--regid=1234", "--clear-groups", `${dir}/scoutfs`, "--version"];
+  assert.match(run("setpriv", user, { PATH, HOME, TMPDIR }), /^scoutfs /);
+  // As by a cleaner of old files.
+  run("sh", ["-c", "rm -f $TMPDIR/*/*/ready $TMPDIR/*/*/bin/deno"], { PATH, TMPDIR });
+  assert.match(run("setpriv", user, { PATH, HOME, TMPDIR }), /^scoutfs /);
+  assert.deepEqual([...Deno.readDirSync(HOME)], []);
+}
+
 Deno.test("the standalone executable makes, mounts, archives and prints a volume", {
   ignore: Deno.uid() !== 0,
 }, async () => {
@@ -42,10 +54,9 @@ Deno.test("the standalone executable makes, mounts, archives and prints a volume
   assert.ok(made.success, new TextDecoder().decode(made.stderr));
   // A machine where only the executable is known: no cache, no Deno in the path.
   const own = { SCOUTFS_RUNTIME_DIR: `${dir}/run`, SCOUTFS_STATE_DIR: `${dir}/state` };
-  const env = { PATH: "/usr/bin:/bin:/usr/sbin:/sbin", HOME: dir, ...own };
+  const env = { PATH: "/usr/bin:/bin:/usr/sbin:/sbin", SCOUTFS_CACHE: `${dir}/cache`, ...own };
   const scoutfs = (...args: string[]) => run(`${dir}/scoutfs`, args, env);
-  const homeless = { ...env, HOME: "/dev/null", TMPDIR: dir };
-  assert.match(run(`${dir}/scoutfs`, ["--version"], homeless), /^scoutfs /);
+  assertLeavesHomeAlone(dir, env.PATH);
   const meta = `${dir}/meta.img`;
   const data = `${dir}/data.img`;
   const port = freePort();
