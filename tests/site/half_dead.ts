@@ -1,16 +1,18 @@
 /**
- * Faults that leave a host half dead, for steps.ts and the campaign. Each strikes a member that does not
- * lead, demands that `status` says so, and returns when that host has mounted again.
+ * Faults that leave a host half dead, for steps.ts and the campaign. A `HalfDeath` strikes a member
+ * that does not lead, demands that `status` says so, and returns when that host has mounted again.
  */
 
 import assert from "node:assert/strict";
 import { type Host, type Site, until } from "./site.ts";
+import { bash } from "./systems.ts";
 import { pause } from "../../fs/sys/pause.ts";
 
 export type HalfDeath = (site: Site, victim: Host) => Promise<void>;
 
 /** A mount option for `hangHost`. With the default, programs would wait for longer than tests allow. */
 export const EVICT_SOON = "evict_timeout_ms=60000";
+const SHORT_OUTAGE_MS = 13_000;
 
 const addressOf = ({ nr }: Host) => `10.77.0.${nr}`;
 const othersOf = (site: Site, victim: Host) => site.hosts.filter((host) => host !== victim);
@@ -79,6 +81,18 @@ export const splitOneWay: HalfDeath = (site, victim) =>
 /** The victim may also be the leader. */
 export const suspendHost: HalfDeath = (site, victim) =>
   fencing(site, victim, () => site.suspend(victim));
+
+/** The leader loses its network for longer than the heartbeat timeout, as when a switch port restarts. */
+export async function cutOffBriefly(site: Site): Promise<void> {
+  const leader = await leaderOf(site), rid = await leader.rid(), before = site.fenced();
+  const setPort = (how: string) => bash(`ip -n ${site.network} link set vb-${leader.name} ${how}`);
+  await setPort("nomaster");
+  await pause(SHORT_OUTAGE_MS);
+  await setPort("master lan");
+  await site.each((host) => host.sh("touch /mnt/vol; sync /mnt/vol"));
+  await site.each((host) => host.until("scoutfs status"));
+  assert.deepEqual([site.fenced(), await leader.rid()], [before, rid]);
+}
 
 /** Returns what repairs them. */
 export function breakControllers(site: Site): () => void {

@@ -21,7 +21,9 @@ import {
   losePath,
   newSystemDisk,
   pauseArray,
+  shortOutage,
 } from "./host_faults.ts";
+import { deleteAccount, stepClock } from "./changing_world.ts";
 import { install } from "./installation.ts";
 import * as procedures from "./procedures.ts";
 import { type User, USERS } from "./project.ts";
@@ -33,13 +35,20 @@ import { type Step, World } from "./world.ts";
 import { EVICT_SOON, hangHost, loseController, splitOneWay } from "../half_dead.ts";
 
 const { DATA_BYTES, ...changes } = procedures;
-const PROCEDURES: Record<string, Step> = { ...changes, reclaimAndGoBack, undelete, loseVolume };
-/** These strike a member that does not lead, so they need several hosts. */
-const FOLLOWER_FAULTS: Record<string, Step> = {
+const PROCEDURES: Record<string, Step> = {
+  ...changes,
+  reclaimAndGoBack,
+  undelete,
+  loseVolume,
+  stepClock,
+};
+/** These need several hosts. */
+const CLUSTER_FAULTS: Record<string, Step> = {
   hangHost: halfDeath(hangHost),
   splitOneWay: halfDeath(splitOneWay),
   loseController: halfDeath(loseController),
   closedPort,
+  shortOutage,
 };
 const HOST_FAULTS: Record<string, Step> = {
   poweroff: hostEvent("poweroff"),
@@ -48,7 +57,7 @@ const HOST_FAULTS: Record<string, Step> = {
   killMount: hostEvent("kill"),
   crashPrograms,
   killAgents,
-  ...FOLLOWER_FAULTS,
+  ...CLUSTER_FAULTS,
   newSystemDisk,
   loseMetaPath: losePath("meta"),
   loseDataPath: losePath("data"),
@@ -61,12 +70,15 @@ const FAULTS: Record<string, Step> = {
   loseBothTargets,
   fillTarget,
   rot,
+  deleteAccount,
 };
 export const STEP_NAMES = Object.keys({ ...PROCEDURES, ...FAULTS });
 
 function goTogether(procedure: string | undefined, fault: string): boolean {
   // These switch hosts themselves.
   if (procedure === "upgrade" || procedure === "loseVolume") return false;
+  // The faults' checks go by this machine's clock.
+  if (procedure === "stepClock") return false;
   // With one target lost for good, a fault of the other may lose files.
   return procedure !== "replaceTarget" || fault in HOST_FAULTS;
 }
@@ -107,7 +119,7 @@ async function runRounds(world: World, { seed, minutes, steps, from }: Settings)
   if (from !== undefined) await upgradeFrom(from, world, new Dice(`${seed} upgrade`));
   const end = performance.now() + minutes * 60_000, { history, site } = world;
   let switchedOff = 0;
-  const possible = steps.filter((name) => site.hosts.length > 1 || !(name in FOLLOWER_FAULTS));
+  const possible = steps.filter((name) => site.hosts.length > 1 || !(name in CLUSTER_FAULTS));
   const [procedures, faults] = [PROCEDURES, FAULTS].map((table, i) =>
     inTurns(possible.filter((name) => name in table), new Dice(`${seed} order ${i}`))
   );

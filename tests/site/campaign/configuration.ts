@@ -6,6 +6,9 @@ import { BUCKET_SERVER } from "./targets.ts";
 /** A point must outlast a round on a busy machine, or no restore of it is checked. */
 export const KEEP_SECONDS = 900, GRACE_SECONDS = 5;
 
+/** A rule names this account, which `deleteAccount` removes for a while. */
+export const LEAVER = { name: "m.garcia-lopez", uid: 1100 } as const;
+
 /** Every rule has both copies, so that the loss of one target loses nothing. */
 export const RULES: readonly (readonly string[])[] = [
   [],
@@ -37,6 +40,7 @@ export class Configuration {
   #text(): string {
     const order = this.readsBucketFirst ? ["cloud", this.directory] : [this.directory, "cloud"];
     const copies = JSON.stringify(order);
+    const rules = [`user = "${LEAVER.name}"`, ...this.rules, ""];
     return `mount = "/mnt/vol"
 settle = "20s"
 ${this.hasSmallPacks ? 'pack_size = "4 MiB"' : ""}
@@ -50,7 +54,7 @@ s3 = "${BUCKET_SERVER}/${this.bucket}"
 credentials = "/etc/scoutfs/s3.key"
 compress = "zstd"
 encrypt = "/etc/scoutfs/archive.key"
-${[...this.rules, ""].map((rule) => `[[rule]]\n${rule}\ncopies = ${copies}`).join("\n")}
+${rules.map((rule) => `[[rule]]\n${rule}\ncopies = ${copies}`).join("\n")}
 `;
   }
 }

@@ -7,7 +7,7 @@ import { type Event, someHosts, strikeAndCheck } from "../rounds.ts";
 import * as hardware from "../hardware_faults.ts";
 import { type Disk, type Host, until } from "../site.ts";
 import type { Step, World } from "./world.ts";
-import { closePort, followersOf, type HalfDeath } from "../half_dead.ts";
+import { closePort, cutOffBriefly, followersOf, type HalfDeath } from "../half_dead.ts";
 import { type Dice } from "./dice.ts";
 import { type Kind, KINDS } from "./project.ts";
 
@@ -87,6 +87,10 @@ export const losePath = (disk: Disk): Step => async (world, dice) => {
 
 export const pauseArray: Step = (world, dice) =>
   underLoad(world, dice, [], () => hardware.pauseArray(world.site));
+
+/** The leader cannot reach the bucket meanwhile either. */
+export const shortOutage: Step = (world, dice) =>
+  underLoad(world, dice, [], () => world.duringOutage(cutOffBriefly(world.site)));
 
 export const closedPort: Step = async ({ site }, dice) =>
   await closePort(site, dice.pick(await followersOf(site)));

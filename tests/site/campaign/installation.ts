@@ -1,6 +1,7 @@
 /** Takes a new site into production: the users' accounts, Samba and the archive, as the manual says. */
 
 import { bash } from "../systems.ts";
+import { ADD_LEAVER } from "./changing_world.ts";
 import { USERS } from "./project.ts";
 import type { World } from "./world.ts";
 
@@ -30,7 +31,7 @@ export async function install({ site, shared, targets, configuration }: World): 
       await host.sh(`groupadd -g ${id} ${user}; id ${user} || useradd -u ${id} -g ${id} ${user}
         printf 'secret\\nsecret\\n' | smbpasswd -sa ${user}`);
     }
-    await host.sh("cp -p /site/{s3,archive}.key /etc/scoutfs");
+    await host.sh(`${ADD_LEAVER}; cp -p /site/{s3,archive}.key /etc/scoutfs`);
   });
   configuration.write();
   await first.sh("scoutfs archive init");
