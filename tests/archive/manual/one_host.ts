@@ -7,8 +7,8 @@ import { type Site, withSite } from "../../site/site.ts";
 import { debianPackage } from "../../site/systems.ts";
 import { examplesOf, mismatchOf } from "./examples.ts";
 
-/** The port that `mkfs` draws. */
-const VARYING = /(?<=127\.0\.0\.1:)\d+/g;
+/** The port and the cluster key that `mkfs` draws. */
+const VARYING = /(?<=127\.0\.0\.1:)\d+|(?<=fingerprint )\w+/g;
 
 async function follow(site: Site, name: string, exchange = (command: string) => command) {
   for (const example of examplesOf(name)) {
