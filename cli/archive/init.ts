@@ -1,5 +1,6 @@
 /** `scoutfs archive init`, and the configuration that it can write. */
 
+import { lookup } from "node:dns/promises";
 import { dirname, resolve } from "node:path";
 import { isTargetFailure } from "../../archive/base/errors.ts";
 import { NEWEST_FORMAT } from "../../archive/base/format.ts";
@@ -12,6 +13,7 @@ import { initArchive } from "../../archive/stored/state/ownership.ts";
 import { errnoOfCall, reasonOfCall } from "../../archive/stored/targets/disk_file.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { isLoopback } from "../../fs/sys/listen_address.ts";
 import { exists, removeFile } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { type HostEnv, openEnv, readConfig } from "../../archive/host/env.ts";
@@ -176,7 +178,10 @@ function requireLockedPoints({ targets, policy }: Config): void {
   throw invalidValue(`no restore point would be locked: add ${locked[0]} to catalog.targets`);
 }
 
-const LOOPBACK = /^(localhost|127(\.\d+){3}|\[::1\])$/;
+/** Whether a URL's host has only loopback addresses. A name that cannot be resolved may have others. */
+const isThisHost = (hostname: string): Promise<boolean> =>
+  lookup(hostname.replace(/^\[|\]$/g, ""), { all: true })
+    .then((found) => found.every(({ address }) => isLoopback(address)), () => false);
 
 /** Throws if a new target's packs would cross the network with neither TLS nor encryption. */
 async function requirePrivateTransport({ config, volume }: HostEnv): Promise<void> {
@@ -184,7 +189,7 @@ async function requirePrivateTransport({ config, volume }: HostEnv): Promise<voi
   for (const [name, target] of config.targets) {
     if (!("s3" in target) || target.encrypt !== undefined) continue;
     const { protocol, hostname } = new URL(target.s3.endpoint);
-    if (protocol !== "http:" || LOOPBACK.test(hostname) || await home?.get(`target.${name}`)) {
+    if (protocol !== "http:" || await home?.get(`target.${name}`) || await isThisHost(hostname)) {
       continue;
     }
     // A volume without an archive may be the replacement of a lost one, which needs no `init`.

@@ -51,11 +51,14 @@ adminTest(
   fails 64 'needs --encrypt .* or --plain' archive init --mount $MNT --s3 https://127.0.0.1:1/b
   fails 64 'exclude each other' archive init --mount $MNT --s3 https://127.0.0.1:1/b --plain --encrypt k
   test ! -e $TOML; configure nas; cp $TOML near
+  printf '%s\n' '127.0.0.1 localhost' '127.0.0.2 s3.invalid' '192.0.2.1 s3.invalid' >hosts
+  mount --bind hosts /etc/hosts
   echo 'target.far = { s3 = "http://s3.invalid/b", credentials_command = "echo a:b" }' >>$TOML
   refused 'unencrypted.*--plain.*restore --all' archive init --dry-run
   scoutfs archive init -c near
   refused 'target far: .* unencrypted' archive init --dry-run
   archive init --dry-run --plain
+  cp hosts both; grep 127 both >hosts; archive init --dry-run; cat both >hosts
   sed -i 's,s3.invalid,127.0.0.1:1,' $TOML; archive init --dry-run
   # A target that is already in use stays as it is.
   sed -i '/^target.nas/d; s/^target.far/target.nas/; s,127.0.0.1:1,s3.invalid,' $TOML
