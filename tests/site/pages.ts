@@ -59,7 +59,7 @@ function settingUp(count: number): Example[] {
   return edited([
     "../production#make-the-volume-and-set-up-the-first-host",
     "../production#set-up-the-other-hosts",
-  ], count === 2 ? /,archive.toml| host3| --controller 10.77.0.3\S+/g : /,archive.toml/g);
+  ], count === 2 ? /\{|,archive.toml\}| host3| --controller 10.77.0.3\S+/g : /\{|,archive.toml\}/g);
 }
 
 /** Adds mount options to a command that runs `setup`, and lets its failure show. */
