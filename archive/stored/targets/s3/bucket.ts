@@ -69,7 +69,8 @@ export class S3Target implements RemovableTarget {
     await this.ensureBucket();
     await proveTarget(this, key, `it overwrites objects; ${UNCONDITIONAL}`);
     await new BucketTrial(this, connection, this.#thaws).run();
-    await this.#unfinishedUploads(PACKS);
+    // Only a refusal is of interest. A server without this call can hold an archive too.
+    await this.#unfinishedUploads(PACKS).catch(rethrowIfFatal);
   }
 
   takeSweepRefusal(): boolean | undefined {

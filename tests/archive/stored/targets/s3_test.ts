@@ -552,6 +552,12 @@ faultTest("keys that may not list uploads are named by init", {}, async (server,
   assert.deepEqual([target.takeSweepRefusal(), target.takeSweepRefusal()], [true, undefined]);
 });
 
+faultTest("init accepts a server that cannot list uploads", {}, async (server, target) => {
+  server.fault = ({ op }) => op === "uploads" ? refusal(501, "NotImplemented") : undefined;
+  await target.prepare();
+  assert.deepEqual([count(server, "uploads") > 0, target.takeSweepRefusal()], [true, undefined]);
+});
+
 faultTest("our old uploads are aborted, and no others", {}, async (server, target) => {
   const old = { "packs/old": 0, "catalog/points/1": 0, "manifests/old": 0 };
   for (const [key, at] of Object.entries({ ...old, "packs/new": Date.now(), other: 0 })) {
